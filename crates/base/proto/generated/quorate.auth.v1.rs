@@ -1633,10 +1633,10 @@ pub mod auth_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     /// There are no deny rules.
     ///
@@ -1685,13 +1685,14 @@ pub mod auth_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AuthServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1732,13 +1733,21 @@ pub mod auth_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/Init");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/Init",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Init"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Init"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
@@ -1746,14 +1755,25 @@ pub mod auth_service_client {
         pub async fn set_mode(
             &mut self,
             request: impl tonic::IntoRequest<super::SetModeRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetModeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetModeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/SetMode");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/SetMode",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.auth.v1.AuthService", "SetMode"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "SetMode"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the mode, and the user of the caller's credential.
@@ -1761,13 +1781,21 @@ pub mod auth_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/Status");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/Status",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Status"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Status"));
             self.inner.unary(req, path, codec).await
         }
         /// Tells whether a user's grants allow an access, and which grant does.
@@ -1775,27 +1803,43 @@ pub mod auth_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CanRequest>,
         ) -> std::result::Result<tonic::Response<super::CanResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/Can");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/Can",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Can"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Can"));
             self.inner.unary(req, path, codec).await
         }
         /// Creates a user. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use.
         pub async fn create_user(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateUserResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateUserResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/CreateUser");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/CreateUser",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateUser"));
@@ -1806,14 +1850,22 @@ pub mod auth_service_client {
         pub async fn update_user(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateUserResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateUserResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/UpdateUser");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/UpdateUser",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateUser"));
@@ -1823,14 +1875,22 @@ pub mod auth_service_client {
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteUserResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteUserResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/DeleteUser");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteUser",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteUser"));
@@ -1840,13 +1900,22 @@ pub mod auth_service_client {
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListUsersResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/ListUsers");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListUsers",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListUsers"));
@@ -1856,14 +1925,22 @@ pub mod auth_service_client {
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/CreateToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/CreateToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateToken"));
@@ -1873,14 +1950,22 @@ pub mod auth_service_client {
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/RevokeToken");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/RevokeToken",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "RevokeToken"));
@@ -1890,14 +1975,22 @@ pub mod auth_service_client {
         pub async fn create_role(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateRoleResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateRoleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/CreateRole");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/CreateRole",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateRole"));
@@ -1907,14 +2000,22 @@ pub mod auth_service_client {
         pub async fn update_role(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateRoleResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateRoleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/UpdateRole");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/UpdateRole",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateRole"));
@@ -1924,14 +2025,22 @@ pub mod auth_service_client {
         pub async fn delete_role(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRoleResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRoleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/DeleteRole");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteRole",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteRole"));
@@ -1941,13 +2050,22 @@ pub mod auth_service_client {
         pub async fn list_roles(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRolesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRolesResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/ListRoles");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListRoles",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListRoles"));
@@ -1958,36 +2076,54 @@ pub mod auth_service_client {
         pub async fn create_namespace(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNamespaceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.auth.v1.AuthService/CreateNamespace",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateNamespace"));
+                .insert(
+                    GrpcMethod::new("quorate.auth.v1.AuthService", "CreateNamespace"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Changes quotas. Needs an administrator.
         pub async fn update_namespace(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateNamespaceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateNamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.auth.v1.AuthService/UpdateNamespace",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateNamespace"));
+                .insert(
+                    GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateNamespace"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
@@ -1995,18 +2131,27 @@ pub mod auth_service_client {
         pub async fn delete_namespace(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNamespaceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.auth.v1.AuthService/DeleteNamespace",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteNamespace"));
+                .insert(
+                    GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteNamespace"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lists namespaces with their usage: all for an administrator, otherwise those that the caller
@@ -2014,17 +2159,27 @@ pub mod auth_service_client {
         pub async fn list_namespaces(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNamespacesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNamespacesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/ListNamespaces");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListNamespaces",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListNamespaces"));
+                .insert(
+                    GrpcMethod::new("quorate.auth.v1.AuthService", "ListNamespaces"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
@@ -2033,14 +2188,22 @@ pub mod auth_service_client {
         pub async fn create_issuer(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateIssuerResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/CreateIssuer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/CreateIssuer",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "CreateIssuer"));
@@ -2050,14 +2213,22 @@ pub mod auth_service_client {
         pub async fn update_issuer(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateIssuerResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/UpdateIssuer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/UpdateIssuer",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "UpdateIssuer"));
@@ -2067,14 +2238,22 @@ pub mod auth_service_client {
         pub async fn delete_issuer(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteIssuerResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/DeleteIssuer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteIssuer",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteIssuer"));
@@ -2084,14 +2263,22 @@ pub mod auth_service_client {
         pub async fn list_issuers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListIssuersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListIssuersResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/ListIssuers");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListIssuers",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListIssuers"));
@@ -2102,14 +2289,22 @@ pub mod auth_service_client {
         pub async fn set_binding(
             &mut self,
             request: impl tonic::IntoRequest<super::SetBindingRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetBindingResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetBindingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/SetBinding");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/SetBinding",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "SetBinding"));
@@ -2119,14 +2314,22 @@ pub mod auth_service_client {
         pub async fn delete_binding(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteBindingRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteBindingResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBindingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/DeleteBinding");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/DeleteBinding",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "DeleteBinding"));
@@ -2136,14 +2339,22 @@ pub mod auth_service_client {
         pub async fn list_bindings(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBindingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBindingsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBindingsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.auth.v1.AuthService/ListBindings");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.auth.v1.AuthService/ListBindings",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "ListBindings"));
@@ -2158,7 +2369,7 @@ pub mod auth_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuthServiceServer.
@@ -2190,114 +2401,177 @@ pub mod auth_service_server {
         async fn create_user(
             &self,
             request: tonic::Request<super::CreateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateUserResponse>,
+            tonic::Status,
+        >;
         /// Changes the roles and identities of a user. FAILED_PRECONDITION (LAST_ADMINISTRATOR) if no user
         /// with the role `admin` and a valid credential would remain; likewise DeleteUser and RevokeToken.
         async fn update_user(
             &self,
             request: tonic::Request<super::UpdateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateUserResponse>,
+            tonic::Status,
+        >;
         /// Deletes a user with its credentials and bindings. A new user of that name inherits nothing.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteUserResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteUserResponse>,
+            tonic::Status,
+        >;
         /// Lists the users that the caller manages, ordered by name.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListUsersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        >;
         /// Adds a token to a user, and removes the user's expired tokens.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
         /// Removes a token. Its open streams and waiting calls end.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
         /// Creates a role. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use.
         async fn create_role(
             &self,
             request: tonic::Request<super::CreateRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateRoleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateRoleResponse>,
+            tonic::Status,
+        >;
         /// Changes the grants of a role. The role `admin` cannot be changed.
         async fn update_role(
             &self,
             request: tonic::Request<super::UpdateRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateRoleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateRoleResponse>,
+            tonic::Status,
+        >;
         /// Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it.
         async fn delete_role(
             &self,
             request: tonic::Request<super::DeleteRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRoleResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRoleResponse>,
+            tonic::Status,
+        >;
         /// Lists the roles that the caller manages, ordered by name.
         async fn list_roles(
             &self,
             request: tonic::Request<super::ListRolesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListRolesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListRolesResponse>,
+            tonic::Status,
+        >;
         /// Creates the namespace NAME, which is the prefix `NAME/` in all kinds, with the roles
         /// `NAME/reader`, `NAME/writer` and `NAME/admin`. Needs an administrator.
         async fn create_namespace(
             &self,
             request: tonic::Request<super::CreateNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateNamespaceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNamespaceResponse>,
+            tonic::Status,
+        >;
         /// Changes quotas. Needs an administrator.
         async fn update_namespace(
             &self,
             request: tonic::Request<super::UpdateNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateNamespaceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateNamespaceResponse>,
+            tonic::Status,
+        >;
         /// Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
         /// groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
         async fn delete_namespace(
             &self,
             request: tonic::Request<super::DeleteNamespaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteNamespaceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteNamespaceResponse>,
+            tonic::Status,
+        >;
         /// Lists namespaces with their usage: all for an administrator, otherwise those that the caller
         /// manages or belongs to.
         async fn list_namespaces(
             &self,
             request: tonic::Request<super::ListNamespacesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListNamespacesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        >;
         /// Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
         /// `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
         /// administrator, like all calls on issuers and bindings.
         async fn create_issuer(
             &self,
             request: tonic::Request<super::CreateIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::CreateIssuerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CreateIssuerResponse>,
+            tonic::Status,
+        >;
         /// Changes an issuer. Its keys are then fetched again, also if nothing has changed.
         async fn update_issuer(
             &self,
             request: tonic::Request<super::UpdateIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpdateIssuerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIssuerResponse>,
+            tonic::Status,
+        >;
         /// Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end.
         async fn delete_issuer(
             &self,
             request: tonic::Request<super::DeleteIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteIssuerResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteIssuerResponse>,
+            tonic::Status,
+        >;
         /// Lists issuers with their keys, ordered by name.
         async fn list_issuers(
             &self,
             request: tonic::Request<super::ListIssuersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListIssuersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        >;
         /// Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
         /// the same `match` and `name`.
         async fn set_binding(
             &self,
             request: tonic::Request<super::SetBindingRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetBindingResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetBindingResponse>,
+            tonic::Status,
+        >;
         /// Deletes a binding. The open streams and waiting calls that needed it end.
         async fn delete_binding(
             &self,
             request: tonic::Request<super::DeleteBindingRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteBindingResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteBindingResponse>,
+            tonic::Status,
+        >;
         /// Lists the bindings of an issuer, ordered by `match` and `name`.
         async fn list_bindings(
             &self,
             request: tonic::Request<super::ListBindingsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListBindingsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListBindingsResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     /// There are no deny rules.
@@ -2330,7 +2604,10 @@ pub mod auth_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2385,16 +2662,21 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/Init" => {
                     #[allow(non_camel_case_types)]
                     struct InitSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::InitRequest> for InitSvc<T> {
+                    impl<T: AuthService> tonic::server::UnaryService<super::InitRequest>
+                    for InitSvc<T> {
                         type Response = super::InitResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::InitRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AuthService>::init(&inner, request).await };
+                            let fut = async move {
+                                <T as AuthService>::init(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2423,16 +2705,23 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/SetMode" => {
                     #[allow(non_camel_case_types)]
                     struct SetModeSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::SetModeRequest> for SetModeSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::SetModeRequest>
+                    for SetModeSvc<T> {
                         type Response = super::SetModeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetModeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AuthService>::set_mode(&inner, request).await };
+                            let fut = async move {
+                                <T as AuthService>::set_mode(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2461,16 +2750,23 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as AuthService>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as AuthService>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2499,15 +2795,21 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/Can" => {
                     #[allow(non_camel_case_types)]
                     struct CanSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CanRequest> for CanSvc<T> {
+                    impl<T: AuthService> tonic::server::UnaryService<super::CanRequest>
+                    for CanSvc<T> {
                         type Response = super::CanResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CanRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as AuthService>::can(&inner, request).await };
+                            let fut = async move {
+                                <T as AuthService>::can(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2536,9 +2838,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/CreateUser" => {
                     #[allow(non_camel_case_types)]
                     struct CreateUserSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CreateUserRequest> for CreateUserSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateUserRequest>
+                    for CreateUserSvc<T> {
                         type Response = super::CreateUserResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateUserRequest>,
@@ -2575,9 +2883,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/UpdateUser" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateUserSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::UpdateUserRequest> for UpdateUserSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::UpdateUserRequest>
+                    for UpdateUserSvc<T> {
                         type Response = super::UpdateUserResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateUserRequest>,
@@ -2614,9 +2928,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/DeleteUser" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteUserSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::DeleteUserRequest> for DeleteUserSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteUserRequest>
+                    for DeleteUserSvc<T> {
                         type Response = super::DeleteUserResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteUserRequest>,
@@ -2653,9 +2973,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/ListUsers" => {
                     #[allow(non_camel_case_types)]
                     struct ListUsersSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::ListUsersRequest> for ListUsersSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListUsersRequest>
+                    for ListUsersSvc<T> {
                         type Response = super::ListUsersResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListUsersRequest>,
@@ -2692,9 +3018,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CreateTokenRequest> for CreateTokenSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateTokenRequest>
+                    for CreateTokenSvc<T> {
                         type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateTokenRequest>,
@@ -2731,9 +3063,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/RevokeToken" => {
                     #[allow(non_camel_case_types)]
                     struct RevokeTokenSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::RevokeTokenRequest> for RevokeTokenSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::RevokeTokenRequest>
+                    for RevokeTokenSvc<T> {
                         type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RevokeTokenRequest>,
@@ -2770,9 +3108,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/CreateRole" => {
                     #[allow(non_camel_case_types)]
                     struct CreateRoleSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CreateRoleRequest> for CreateRoleSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateRoleRequest>
+                    for CreateRoleSvc<T> {
                         type Response = super::CreateRoleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateRoleRequest>,
@@ -2809,9 +3153,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/UpdateRole" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateRoleSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::UpdateRoleRequest> for UpdateRoleSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::UpdateRoleRequest>
+                    for UpdateRoleSvc<T> {
                         type Response = super::UpdateRoleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateRoleRequest>,
@@ -2848,9 +3198,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/DeleteRole" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteRoleSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::DeleteRoleRequest> for DeleteRoleSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteRoleRequest>
+                    for DeleteRoleSvc<T> {
                         type Response = super::DeleteRoleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRoleRequest>,
@@ -2887,9 +3243,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/ListRoles" => {
                     #[allow(non_camel_case_types)]
                     struct ListRolesSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::ListRolesRequest> for ListRolesSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListRolesRequest>
+                    for ListRolesSvc<T> {
                         type Response = super::ListRolesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRolesRequest>,
@@ -2926,11 +3288,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/CreateNamespace" => {
                     #[allow(non_camel_case_types)]
                     struct CreateNamespaceSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CreateNamespaceRequest>
-                        for CreateNamespaceSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateNamespaceRequest>
+                    for CreateNamespaceSvc<T> {
                         type Response = super::CreateNamespaceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateNamespaceRequest>,
@@ -2967,11 +3333,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/UpdateNamespace" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateNamespaceSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::UpdateNamespaceRequest>
-                        for UpdateNamespaceSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::UpdateNamespaceRequest>
+                    for UpdateNamespaceSvc<T> {
                         type Response = super::UpdateNamespaceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateNamespaceRequest>,
@@ -3008,11 +3378,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/DeleteNamespace" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteNamespaceSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::DeleteNamespaceRequest>
-                        for DeleteNamespaceSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteNamespaceRequest>
+                    for DeleteNamespaceSvc<T> {
                         type Response = super::DeleteNamespaceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteNamespaceRequest>,
@@ -3049,11 +3423,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/ListNamespaces" => {
                     #[allow(non_camel_case_types)]
                     struct ListNamespacesSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::ListNamespacesRequest>
-                        for ListNamespacesSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListNamespacesRequest>
+                    for ListNamespacesSvc<T> {
                         type Response = super::ListNamespacesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListNamespacesRequest>,
@@ -3090,11 +3468,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/CreateIssuer" => {
                     #[allow(non_camel_case_types)]
                     struct CreateIssuerSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::CreateIssuerRequest>
-                        for CreateIssuerSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::CreateIssuerRequest>
+                    for CreateIssuerSvc<T> {
                         type Response = super::CreateIssuerResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateIssuerRequest>,
@@ -3131,11 +3513,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/UpdateIssuer" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateIssuerSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::UpdateIssuerRequest>
-                        for UpdateIssuerSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::UpdateIssuerRequest>
+                    for UpdateIssuerSvc<T> {
                         type Response = super::UpdateIssuerResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateIssuerRequest>,
@@ -3172,11 +3558,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/DeleteIssuer" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteIssuerSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::DeleteIssuerRequest>
-                        for DeleteIssuerSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteIssuerRequest>
+                    for DeleteIssuerSvc<T> {
                         type Response = super::DeleteIssuerResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteIssuerRequest>,
@@ -3213,9 +3603,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/ListIssuers" => {
                     #[allow(non_camel_case_types)]
                     struct ListIssuersSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::ListIssuersRequest> for ListIssuersSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListIssuersRequest>
+                    for ListIssuersSvc<T> {
                         type Response = super::ListIssuersResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListIssuersRequest>,
@@ -3252,9 +3648,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/SetBinding" => {
                     #[allow(non_camel_case_types)]
                     struct SetBindingSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::SetBindingRequest> for SetBindingSvc<T> {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::SetBindingRequest>
+                    for SetBindingSvc<T> {
                         type Response = super::SetBindingResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetBindingRequest>,
@@ -3291,11 +3693,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/DeleteBinding" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteBindingSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::DeleteBindingRequest>
-                        for DeleteBindingSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::DeleteBindingRequest>
+                    for DeleteBindingSvc<T> {
                         type Response = super::DeleteBindingResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteBindingRequest>,
@@ -3332,11 +3738,15 @@ pub mod auth_service_server {
                 "/quorate.auth.v1.AuthService/ListBindings" => {
                     #[allow(non_camel_case_types)]
                     struct ListBindingsSvc<T: AuthService>(pub Arc<T>);
-                    impl<T: AuthService> tonic::server::UnaryService<super::ListBindingsRequest>
-                        for ListBindingsSvc<T>
-                    {
+                    impl<
+                        T: AuthService,
+                    > tonic::server::UnaryService<super::ListBindingsRequest>
+                    for ListBindingsSvc<T> {
                         type Response = super::ListBindingsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListBindingsRequest>,
@@ -3370,16 +3780,25 @@ pub mod auth_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

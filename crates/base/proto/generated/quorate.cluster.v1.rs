@@ -1998,7 +1998,9 @@ impl ProblemCode {
             "PROBLEM_CODE_ARCHIVE_LAGGING" => Some(Self::ArchiveLagging),
             "PROBLEM_CODE_ARCHIVE_GAP" => Some(Self::ArchiveGap),
             "PROBLEM_CODE_RESTORE_HOLD" => Some(Self::RestoreHold),
-            "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES" => Some(Self::ServiceWithoutInstances),
+            "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES" => {
+                Some(Self::ServiceWithoutInstances)
+            }
             "PROBLEM_CODE_GROUP_LAGGING" => Some(Self::GroupLagging),
             "PROBLEM_CODE_KAFKA_GROUP_LAGGING" => Some(Self::KafkaGroupLagging),
             "PROBLEM_CODE_GROUP_PARKED_EVENTS" => Some(Self::GroupParkedEvents),
@@ -2142,10 +2144,10 @@ pub mod cluster_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports the status of the nodes and performs administrative operations.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
@@ -2185,13 +2187,14 @@ pub mod cluster_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2231,12 +2234,18 @@ pub mod cluster_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.cluster.v1.ClusterService/Status");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/Status",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Status"));
@@ -2247,18 +2256,27 @@ pub mod cluster_service_client {
         pub async fn list_problems(
             &mut self,
             request: impl tonic::IntoRequest<super::ListProblemsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListProblemsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ListProblems",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListProblems"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListProblems"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Describes what the answering node is doing, for the web page. Works without a quorum and under
@@ -2267,13 +2285,22 @@ pub mod cluster_service_client {
         pub async fn observe(
             &mut self,
             request: impl tonic::IntoRequest<super::ObserveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ObserveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ObserveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.cluster.v1.ClusterService/Observe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/Observe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Observe"));
@@ -2284,18 +2311,27 @@ pub mod cluster_service_client {
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMembersResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ListMembers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListMembers"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListMembers"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Reserves an id for a node that will join. Quorums do not change until the node has caught up.
@@ -2304,17 +2340,27 @@ pub mod cluster_service_client {
         pub async fn add_member(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddMemberResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AddMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/AddMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "AddMember"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "AddMember"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
@@ -2322,18 +2368,27 @@ pub mod cluster_service_client {
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/RemoveMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "RemoveMember"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "RemoveMember"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
@@ -2342,18 +2397,27 @@ pub mod cluster_service_client {
         pub async fn replace_member(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceMemberResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ReplaceMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReplaceMember"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReplaceMember"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
@@ -2361,36 +2425,54 @@ pub mod cluster_service_client {
         pub async fn promote_member(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteMemberResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/PromoteMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "PromoteMember"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "PromoteMember"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Sets a member's priority for leadership. NOT_FOUND for an unknown member.
         pub async fn set_priority(
             &mut self,
             request: impl tonic::IntoRequest<super::SetPriorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPriorityResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetPriorityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/SetPriority",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "SetPriority"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "SetPriority"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns a hash of the answering node's state at a revision, for comparison with other nodes.
@@ -2398,17 +2480,27 @@ pub mod cluster_service_client {
         pub async fn state_hash(
             &mut self,
             request: impl tonic::IntoRequest<super::StateHashRequest>,
-        ) -> std::result::Result<tonic::Response<super::StateHashResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::StateHashResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/StateHash",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "StateHash"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "StateHash"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Compares the whole state of all members now, while writes continue, and sets or clears their
@@ -2418,12 +2510,18 @@ pub mod cluster_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.cluster.v1.ClusterService/Scrub");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/Scrub",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Scrub"));
@@ -2434,18 +2532,30 @@ pub mod cluster_service_client {
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/TransferLeadership",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "TransferLeadership"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.cluster.v1.ClusterService",
+                        "TransferLeadership",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Streams the answering node's whole state at one log index, for a backup: a header, chunks, an
@@ -2459,16 +2569,23 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::SaveSnapshotResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/SaveSnapshot",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "SaveSnapshot"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "SaveSnapshot"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// Streams the committed entries after an index, for an archive. The first response comes at once; then one
@@ -2481,16 +2598,23 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::FollowLogResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/FollowLog",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "FollowLog"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "FollowLog"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
@@ -2498,36 +2622,54 @@ pub mod cluster_service_client {
         pub async fn report_archive(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportArchiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportArchiveResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ReportArchive",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReportArchive"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReportArchive"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lists the archives that have reported.
         pub async fn list_archives(
             &mut self,
             request: impl tonic::IntoRequest<super::ListArchivesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListArchivesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListArchivesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ListArchives",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListArchives"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListArchives"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
@@ -2535,36 +2677,54 @@ pub mod cluster_service_client {
         pub async fn forget_archive(
             &mut self,
             request: impl tonic::IntoRequest<super::ForgetArchiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetArchiveResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ForgetArchive",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ForgetArchive"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ForgetArchive"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Describes the restore that has founded this cluster, and what it still holds back.
         pub async fn get_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRestoreResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/GetRestore",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "GetRestore"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "GetRestore"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
@@ -2572,18 +2732,30 @@ pub mod cluster_service_client {
         pub async fn release_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseRestoreResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/ReleaseRestore",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReleaseRestore"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.cluster.v1.ClusterService",
+                        "ReleaseRestore",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
@@ -2594,18 +2766,27 @@ pub mod cluster_service_client {
         pub async fn repair_time(
             &mut self,
             request: impl tonic::IntoRequest<super::RepairTimeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RepairTimeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RepairTimeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.cluster.v1.ClusterService/RepairTime",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "RepairTime"));
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "RepairTime"),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2617,7 +2798,7 @@ pub mod cluster_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
@@ -2633,7 +2814,10 @@ pub mod cluster_service_server {
         async fn list_problems(
             &self,
             request: tonic::Request<super::ListProblemsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListProblemsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        >;
         /// Describes what the answering node is doing, for the web page. Works without a quorum and under
         /// overload. The node counts requests and messages only for 10 s after each such call, so use the
         /// differences between responses with the same `boot`. Contains names and keys, never values.
@@ -2646,44 +2830,65 @@ pub mod cluster_service_server {
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMembersResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersResponse>,
+            tonic::Status,
+        >;
         /// Reserves an id for a node that will join. Quorums do not change until the node has caught up.
         /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
         /// 9 voters or 32 members.
         async fn add_member(
             &self,
             request: tonic::Request<super::AddMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddMemberResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AddMemberResponse>,
+            tonic::Status,
+        >;
         /// Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
         /// was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemoveMemberResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        >;
         /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
         /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
         /// FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
         async fn replace_member(
             &self,
             request: tonic::Request<super::ReplaceMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceMemberResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceMemberResponse>,
+            tonic::Status,
+        >;
         /// Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
         /// member; FAILED_PRECONDITION above 9 voters.
         async fn promote_member(
             &self,
             request: tonic::Request<super::PromoteMemberRequest>,
-        ) -> std::result::Result<tonic::Response<super::PromoteMemberResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteMemberResponse>,
+            tonic::Status,
+        >;
         /// Sets a member's priority for leadership. NOT_FOUND for an unknown member.
         async fn set_priority(
             &self,
             request: tonic::Request<super::SetPriorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPriorityResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetPriorityResponse>,
+            tonic::Status,
+        >;
         /// Returns a hash of the answering node's state at a revision, for comparison with other nodes.
         /// OUT_OF_RANGE if the revision was compacted or is not applied yet.
         async fn state_hash(
             &self,
             request: tonic::Request<super::StateHashRequest>,
-        ) -> std::result::Result<tonic::Response<super::StateHashResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StateHashResponse>,
+            tonic::Status,
+        >;
         /// Compares the whole state of all members now, while writes continue, and sets or clears their
         /// ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
         /// of the response, not an error. Needs a quorum. Safe to repeat.
@@ -2696,11 +2901,15 @@ pub mod cluster_service_server {
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the SaveSnapshot method.
         type SaveSnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SaveSnapshotResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the answering node's whole state at one log index, for a backup: a header, chunks, an
         /// end. It includes everything that was acknowledged before the call, unless `stale` is set. A
@@ -2709,11 +2918,15 @@ pub mod cluster_service_server {
         async fn save_snapshot(
             &self,
             request: tonic::Request<super::SaveSnapshotRequest>,
-        ) -> std::result::Result<tonic::Response<Self::SaveSnapshotStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::SaveSnapshotStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the FollowLog method.
         type FollowLogStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FollowLogResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the committed entries after an index, for an archive. The first response comes at once; then one
         /// follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
@@ -2727,29 +2940,44 @@ pub mod cluster_service_server {
         async fn report_archive(
             &self,
             request: tonic::Request<super::ReportArchiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportArchiveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReportArchiveResponse>,
+            tonic::Status,
+        >;
         /// Lists the archives that have reported.
         async fn list_archives(
             &self,
             request: tonic::Request<super::ListArchivesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListArchivesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListArchivesResponse>,
+            tonic::Status,
+        >;
         /// Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
         /// again. NOT_FOUND for an unknown name.
         async fn forget_archive(
             &self,
             request: tonic::Request<super::ForgetArchiveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ForgetArchiveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetArchiveResponse>,
+            tonic::Status,
+        >;
         /// Describes the restore that has founded this cluster, and what it still holds back.
         async fn get_restore(
             &self,
             request: tonic::Request<super::GetRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRestoreResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRestoreResponse>,
+            tonic::Status,
+        >;
         /// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
         /// a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
         async fn release_restore(
             &self,
             request: tonic::Request<super::ReleaseRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseRestoreResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseRestoreResponse>,
+            tonic::Status,
+        >;
         /// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
         /// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         /// repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
@@ -2758,7 +2986,10 @@ pub mod cluster_service_server {
         async fn repair_time(
             &self,
             request: tonic::Request<super::RepairTimeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RepairTimeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RepairTimeResponse>,
+            tonic::Status,
+        >;
     }
     /// Reports the status of the nodes and performs administrative operations.
     #[derive(Debug)]
@@ -2782,7 +3013,10 @@ pub mod cluster_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2837,16 +3071,23 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ClusterService>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as ClusterService>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2875,11 +3116,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ListProblems" => {
                     #[allow(non_camel_case_types)]
                     struct ListProblemsSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ListProblemsRequest>
-                        for ListProblemsSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListProblemsRequest>
+                    for ListProblemsSvc<T> {
                         type Response = super::ListProblemsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListProblemsRequest>,
@@ -2916,9 +3161,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/Observe" => {
                     #[allow(non_camel_case_types)]
                     struct ObserveSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ObserveRequest> for ObserveSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ObserveRequest>
+                    for ObserveSvc<T> {
                         type Response = super::ObserveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ObserveRequest>,
@@ -2955,11 +3206,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ListMembers" => {
                     #[allow(non_camel_case_types)]
                     struct ListMembersSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ListMembersRequest>
-                        for ListMembersSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListMembersRequest>
+                    for ListMembersSvc<T> {
                         type Response = super::ListMembersResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListMembersRequest>,
@@ -2996,9 +3251,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/AddMember" => {
                     #[allow(non_camel_case_types)]
                     struct AddMemberSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::AddMemberRequest> for AddMemberSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::AddMemberRequest>
+                    for AddMemberSvc<T> {
                         type Response = super::AddMemberResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AddMemberRequest>,
@@ -3035,11 +3296,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/RemoveMember" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveMemberSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::RemoveMemberRequest>
-                        for RemoveMemberSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::RemoveMemberRequest>
+                    for RemoveMemberSvc<T> {
                         type Response = super::RemoveMemberResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RemoveMemberRequest>,
@@ -3076,11 +3341,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ReplaceMember" => {
                     #[allow(non_camel_case_types)]
                     struct ReplaceMemberSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ReplaceMemberRequest>
-                        for ReplaceMemberSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReplaceMemberRequest>
+                    for ReplaceMemberSvc<T> {
                         type Response = super::ReplaceMemberResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReplaceMemberRequest>,
@@ -3117,11 +3386,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/PromoteMember" => {
                     #[allow(non_camel_case_types)]
                     struct PromoteMemberSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::PromoteMemberRequest>
-                        for PromoteMemberSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::PromoteMemberRequest>
+                    for PromoteMemberSvc<T> {
                         type Response = super::PromoteMemberResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PromoteMemberRequest>,
@@ -3158,11 +3431,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/SetPriority" => {
                     #[allow(non_camel_case_types)]
                     struct SetPrioritySvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::SetPriorityRequest>
-                        for SetPrioritySvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::SetPriorityRequest>
+                    for SetPrioritySvc<T> {
                         type Response = super::SetPriorityResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetPriorityRequest>,
@@ -3199,9 +3476,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/StateHash" => {
                     #[allow(non_camel_case_types)]
                     struct StateHashSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::StateHashRequest> for StateHashSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::StateHashRequest>
+                    for StateHashSvc<T> {
                         type Response = super::StateHashResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StateHashRequest>,
@@ -3238,16 +3521,22 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/Scrub" => {
                     #[allow(non_camel_case_types)]
                     struct ScrubSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ScrubRequest> for ScrubSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ScrubRequest> for ScrubSvc<T> {
                         type Response = super::ScrubResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ClusterService>::scrub(&inner, request).await };
+                            let fut = async move {
+                                <T as ClusterService>::scrub(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3276,19 +3565,23 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/TransferLeadership" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeadershipSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService>
-                        tonic::server::UnaryService<super::TransferLeadershipRequest>
-                        for TransferLeadershipSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::TransferLeadershipRequest>
+                    for TransferLeadershipSvc<T> {
                         type Response = super::TransferLeadershipResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeadershipRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as ClusterService>::transfer_leadership(&inner, request).await
+                                <T as ClusterService>::transfer_leadership(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3318,14 +3611,16 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/SaveSnapshot" => {
                     #[allow(non_camel_case_types)]
                     struct SaveSnapshotSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService>
-                        tonic::server::ServerStreamingService<super::SaveSnapshotRequest>
-                        for SaveSnapshotSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::ServerStreamingService<super::SaveSnapshotRequest>
+                    for SaveSnapshotSvc<T> {
                         type Response = super::SaveSnapshotResponse;
                         type ResponseStream = T::SaveSnapshotStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SaveSnapshotRequest>,
@@ -3362,14 +3657,16 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/FollowLog" => {
                     #[allow(non_camel_case_types)]
                     struct FollowLogSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService>
-                        tonic::server::ServerStreamingService<super::FollowLogRequest>
-                        for FollowLogSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::ServerStreamingService<super::FollowLogRequest>
+                    for FollowLogSvc<T> {
                         type Response = super::FollowLogResponse;
                         type ResponseStream = T::FollowLogStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FollowLogRequest>,
@@ -3406,11 +3703,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ReportArchive" => {
                     #[allow(non_camel_case_types)]
                     struct ReportArchiveSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ReportArchiveRequest>
-                        for ReportArchiveSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReportArchiveRequest>
+                    for ReportArchiveSvc<T> {
                         type Response = super::ReportArchiveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReportArchiveRequest>,
@@ -3447,11 +3748,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ListArchives" => {
                     #[allow(non_camel_case_types)]
                     struct ListArchivesSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ListArchivesRequest>
-                        for ListArchivesSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListArchivesRequest>
+                    for ListArchivesSvc<T> {
                         type Response = super::ListArchivesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListArchivesRequest>,
@@ -3488,11 +3793,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ForgetArchive" => {
                     #[allow(non_camel_case_types)]
                     struct ForgetArchiveSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::ForgetArchiveRequest>
-                        for ForgetArchiveSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ForgetArchiveRequest>
+                    for ForgetArchiveSvc<T> {
                         type Response = super::ForgetArchiveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ForgetArchiveRequest>,
@@ -3529,9 +3838,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/GetRestore" => {
                     #[allow(non_camel_case_types)]
                     struct GetRestoreSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::GetRestoreRequest> for GetRestoreSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::GetRestoreRequest>
+                    for GetRestoreSvc<T> {
                         type Response = super::GetRestoreResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRestoreRequest>,
@@ -3568,19 +3883,23 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/ReleaseRestore" => {
                     #[allow(non_camel_case_types)]
                     struct ReleaseRestoreSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService>
-                        tonic::server::UnaryService<super::ReleaseRestoreRequest>
-                        for ReleaseRestoreSvc<T>
-                    {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReleaseRestoreRequest>
+                    for ReleaseRestoreSvc<T> {
                         type Response = super::ReleaseRestoreResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReleaseRestoreRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as ClusterService>::release_restore(&inner, request).await
+                                <T as ClusterService>::release_restore(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -3610,9 +3929,15 @@ pub mod cluster_service_server {
                 "/quorate.cluster.v1.ClusterService/RepairTime" => {
                     #[allow(non_camel_case_types)]
                     struct RepairTimeSvc<T: ClusterService>(pub Arc<T>);
-                    impl<T: ClusterService> tonic::server::UnaryService<super::RepairTimeRequest> for RepairTimeSvc<T> {
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::RepairTimeRequest>
+                    for RepairTimeSvc<T> {
                         type Response = super::RepairTimeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RepairTimeRequest>,
@@ -3646,16 +3971,25 @@ pub mod cluster_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -53,7 +53,17 @@ pub struct Probe {
 /// Nested message and enum types in `Probe`.
 pub mod probe {
     /// The protocol of a probe.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// Not allowed.
@@ -569,7 +579,17 @@ pub struct InstanceEvent {
 /// Nested message and enum types in `InstanceEvent`.
 pub mod instance_event {
     /// The kind of change.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// Never sent.
@@ -860,10 +880,10 @@ pub mod discovery_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Registers and resolves the instances of services. Renewals are not written to the log, only
     /// changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     /// can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
@@ -909,13 +929,14 @@ pub mod discovery_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DiscoveryServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -956,17 +977,27 @@ pub mod discovery_service_client {
         pub async fn register(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RegisterResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/Register",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Register"));
+                .insert(
+                    GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Register"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Extends an instance by its TTL, confirmed by a quorum. NOT_FOUND if it does not exist.
@@ -974,34 +1005,53 @@ pub mod discovery_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/Renew",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Renew"));
+                .insert(
+                    GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Renew"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Removes an instance. NOT_FOUND if it does not exist.
         pub async fn deregister(
             &mut self,
             request: impl tonic::IntoRequest<super::DeregisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeregisterResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeregisterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/Deregister",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Deregister"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.discovery.v1.DiscoveryService",
+                        "Deregister",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Sets whether an instance accepts new calls, and changes nothing else. NOT_FOUND if it does not
@@ -1013,20 +1063,30 @@ pub mod discovery_service_client {
         pub async fn set_instance_state(
             &mut self,
             request: impl tonic::IntoRequest<super::SetInstanceStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetInstanceStateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetInstanceStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/SetInstanceState",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.discovery.v1.DiscoveryService",
-                "SetInstanceState",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.discovery.v1.DiscoveryService",
+                        "SetInstanceState",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Reports the health of an instance that checks itself. NOT_FOUND if it does not exist;
@@ -1034,37 +1094,57 @@ pub mod discovery_service_client {
         pub async fn set_instance_health(
             &mut self,
             request: impl tonic::IntoRequest<super::SetInstanceHealthRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetInstanceHealthResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetInstanceHealthResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/SetInstanceHealth",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.discovery.v1.DiscoveryService",
-                "SetInstanceHealth",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.discovery.v1.DiscoveryService",
+                        "SetInstanceHealth",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns a page of the instances of a service; none if the service is unknown.
         pub async fn resolve(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/Resolve",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Resolve"));
+                .insert(
+                    GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Resolve"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Streams the instances of a service: a snapshot, then each change.
@@ -1075,54 +1155,83 @@ pub mod discovery_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/Watch",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Watch"));
+                .insert(
+                    GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "Watch"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// Lists the services that have instances.
         pub async fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServicesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServicesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/ListServices",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.discovery.v1.DiscoveryService", "ListServices"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.discovery.v1.DiscoveryService",
+                        "ListServices",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns a page of the instance ids that operators have put into maintenance.
         pub async fn list_maintenance(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMaintenanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMaintenanceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMaintenanceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.discovery.v1.DiscoveryService/ListMaintenance",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.discovery.v1.DiscoveryService",
-                "ListMaintenance",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.discovery.v1.DiscoveryService",
+                        "ListMaintenance",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1134,7 +1243,7 @@ pub mod discovery_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DiscoveryServiceServer.
@@ -1146,7 +1255,10 @@ pub mod discovery_service_server {
         async fn register(
             &self,
             request: tonic::Request<super::RegisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RegisterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterResponse>,
+            tonic::Status,
+        >;
         /// Extends an instance by its TTL, confirmed by a quorum. NOT_FOUND if it does not exist.
         async fn renew(
             &self,
@@ -1156,7 +1268,10 @@ pub mod discovery_service_server {
         async fn deregister(
             &self,
             request: tonic::Request<super::DeregisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeregisterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeregisterResponse>,
+            tonic::Status,
+        >;
         /// Sets whether an instance accepts new calls, and changes nothing else. NOT_FOUND if it does not
         /// exist.
         ///
@@ -1166,13 +1281,19 @@ pub mod discovery_service_server {
         async fn set_instance_state(
             &self,
             request: tonic::Request<super::SetInstanceStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetInstanceStateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetInstanceStateResponse>,
+            tonic::Status,
+        >;
         /// Reports the health of an instance that checks itself. NOT_FOUND if it does not exist;
         /// INVALID_ARGUMENT if it has a probe.
         async fn set_instance_health(
             &self,
             request: tonic::Request<super::SetInstanceHealthRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetInstanceHealthResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetInstanceHealthResponse>,
+            tonic::Status,
+        >;
         /// Returns a page of the instances of a service; none if the service is unknown.
         async fn resolve(
             &self,
@@ -1181,7 +1302,8 @@ pub mod discovery_service_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the instances of a service: a snapshot, then each change.
         async fn watch(
@@ -1192,12 +1314,18 @@ pub mod discovery_service_server {
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListServicesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListServicesResponse>,
+            tonic::Status,
+        >;
         /// Returns a page of the instance ids that operators have put into maintenance.
         async fn list_maintenance(
             &self,
             request: tonic::Request<super::ListMaintenanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListMaintenanceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListMaintenanceResponse>,
+            tonic::Status,
+        >;
     }
     /// Registers and resolves the instances of services. Renewals are not written to the log, only
     /// changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
@@ -1227,7 +1355,10 @@ pub mod discovery_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1282,9 +1413,15 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/Register" => {
                     #[allow(non_camel_case_types)]
                     struct RegisterSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService> tonic::server::UnaryService<super::RegisterRequest> for RegisterSvc<T> {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::RegisterRequest>
+                    for RegisterSvc<T> {
                         type Response = super::RegisterResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RegisterRequest>,
@@ -1321,9 +1458,14 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/Renew" => {
                     #[allow(non_camel_case_types)]
                     struct RenewSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService> tonic::server::UnaryService<super::RenewRequest> for RenewSvc<T> {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::RenewRequest> for RenewSvc<T> {
                         type Response = super::RenewResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RenewRequest>,
@@ -1360,11 +1502,15 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/Deregister" => {
                     #[allow(non_camel_case_types)]
                     struct DeregisterSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService> tonic::server::UnaryService<super::DeregisterRequest>
-                        for DeregisterSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::DeregisterRequest>
+                    for DeregisterSvc<T> {
                         type Response = super::DeregisterResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeregisterRequest>,
@@ -1401,19 +1547,23 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/SetInstanceState" => {
                     #[allow(non_camel_case_types)]
                     struct SetInstanceStateSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService>
-                        tonic::server::UnaryService<super::SetInstanceStateRequest>
-                        for SetInstanceStateSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::SetInstanceStateRequest>
+                    for SetInstanceStateSvc<T> {
                         type Response = super::SetInstanceStateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetInstanceStateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as DiscoveryService>::set_instance_state(&inner, request).await
+                                <T as DiscoveryService>::set_instance_state(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1443,19 +1593,26 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/SetInstanceHealth" => {
                     #[allow(non_camel_case_types)]
                     struct SetInstanceHealthSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService>
-                        tonic::server::UnaryService<super::SetInstanceHealthRequest>
-                        for SetInstanceHealthSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::SetInstanceHealthRequest>
+                    for SetInstanceHealthSvc<T> {
                         type Response = super::SetInstanceHealthResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetInstanceHealthRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as DiscoveryService>::set_instance_health(&inner, request).await
+                                <T as DiscoveryService>::set_instance_health(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1485,9 +1642,15 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/Resolve" => {
                     #[allow(non_camel_case_types)]
                     struct ResolveSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService> tonic::server::UnaryService<super::ResolveRequest> for ResolveSvc<T> {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::ResolveRequest>
+                    for ResolveSvc<T> {
                         type Response = super::ResolveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResolveRequest>,
@@ -1524,13 +1687,16 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService>
-                        tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchResponse;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchRequest>,
@@ -1567,19 +1733,23 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/ListServices" => {
                     #[allow(non_camel_case_types)]
                     struct ListServicesSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService>
-                        tonic::server::UnaryService<super::ListServicesRequest>
-                        for ListServicesSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::ListServicesRequest>
+                    for ListServicesSvc<T> {
                         type Response = super::ListServicesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListServicesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as DiscoveryService>::list_services(&inner, request).await
+                                <T as DiscoveryService>::list_services(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1609,19 +1779,23 @@ pub mod discovery_service_server {
                 "/quorate.discovery.v1.DiscoveryService/ListMaintenance" => {
                     #[allow(non_camel_case_types)]
                     struct ListMaintenanceSvc<T: DiscoveryService>(pub Arc<T>);
-                    impl<T: DiscoveryService>
-                        tonic::server::UnaryService<super::ListMaintenanceRequest>
-                        for ListMaintenanceSvc<T>
-                    {
+                    impl<
+                        T: DiscoveryService,
+                    > tonic::server::UnaryService<super::ListMaintenanceRequest>
+                    for ListMaintenanceSvc<T> {
                         type Response = super::ListMaintenanceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListMaintenanceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as DiscoveryService>::list_maintenance(&inner, request).await
+                                <T as DiscoveryService>::list_maintenance(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1648,16 +1822,25 @@ pub mod discovery_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

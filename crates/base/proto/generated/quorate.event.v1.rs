@@ -1463,10 +1463,10 @@ pub mod event_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Stores streams of events, with one global order over all streams.
     #[derive(Debug, Clone)]
     pub struct EventServiceClient<T> {
@@ -1506,13 +1506,14 @@ pub mod event_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             EventServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1557,14 +1558,21 @@ pub mod event_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
         ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/Append");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/Append",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.event.v1.EventService", "Append"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.event.v1.EventService", "Append"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads the events of a stream, or of all streams, up to the current end.
@@ -1577,13 +1585,21 @@ pub mod event_service_client {
             tonic::Response<tonic::codec::Streaming<super::ReadResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/Read");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/Read",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.event.v1.EventService", "Read"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.event.v1.EventService", "Read"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
@@ -1599,12 +1615,18 @@ pub mod event_service_client {
             tonic::Response<tonic::codec::Streaming<super::SubscribeResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/Subscribe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/Subscribe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "Subscribe"));
@@ -1614,14 +1636,22 @@ pub mod event_service_client {
         pub async fn list_streams(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStreamsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStreamsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStreamsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/ListStreams");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/ListStreams",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "ListStreams"));
@@ -1631,14 +1661,22 @@ pub mod event_service_client {
         pub async fn list_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTopicsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/ListTopics");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/ListTopics",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "ListTopics"));
@@ -1648,18 +1686,27 @@ pub mod event_service_client {
         pub async fn describe_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeStreamResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStreamResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/DescribeStream",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "DescribeStream"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "DescribeStream"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Sets the retention limits of a stream. They apply to existing and future events, and can be set
@@ -1667,18 +1714,27 @@ pub mod event_service_client {
         pub async fn set_stream_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::SetStreamLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetStreamLimitsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetStreamLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/SetStreamLimits",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "SetStreamLimits"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "SetStreamLimits"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Sets the rule for a prefix: the retention limits of each existing and future stream whose name
@@ -1687,72 +1743,108 @@ pub mod event_service_client {
         pub async fn set_prefix_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::SetPrefixLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPrefixLimitsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetPrefixLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/SetPrefixLimits",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "SetPrefixLimits"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "SetPrefixLimits"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lists the rules for prefixes.
         pub async fn list_prefix_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPrefixLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPrefixLimitsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListPrefixLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/ListPrefixLimits",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "ListPrefixLimits"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "ListPrefixLimits"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may.
         pub async fn set_topic_defaults(
             &mut self,
             request: impl tonic::IntoRequest<super::SetTopicDefaultsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetTopicDefaultsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetTopicDefaultsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/SetTopicDefaults",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "SetTopicDefaults"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "SetTopicDefaults"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns those settings.
         pub async fn get_topic_defaults(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTopicDefaultsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetTopicDefaultsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopicDefaultsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/GetTopicDefaults",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "GetTopicDefaults"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "GetTopicDefaults"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
@@ -1760,14 +1852,22 @@ pub mod event_service_client {
         pub async fn trim_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::TrimStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::TrimStreamResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TrimStreamResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/TrimStream");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/TrimStream",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "TrimStream"));
@@ -1780,17 +1880,27 @@ pub mod event_service_client {
         pub async fn delete_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteStreamResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteStreamResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/DeleteStream");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/DeleteStream",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "DeleteStream"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "DeleteStream"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
@@ -1798,14 +1908,22 @@ pub mod event_service_client {
         pub async fn redact_event(
             &mut self,
             request: impl tonic::IntoRequest<super::RedactEventRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedactEventResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RedactEventResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/RedactEvent");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/RedactEvent",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "RedactEvent"));
@@ -1817,14 +1935,22 @@ pub mod event_service_client {
         pub async fn erase_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::EraseStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::EraseStreamResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::EraseStreamResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.event.v1.EventService/EraseStream");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/EraseStream",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "EraseStream"));
@@ -1835,18 +1961,27 @@ pub mod event_service_client {
         pub async fn describe_erasure(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeErasureRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeErasureResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeErasureResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.event.v1.EventService/DescribeErasure",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.event.v1.EventService", "DescribeErasure"));
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "DescribeErasure"),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1858,7 +1993,7 @@ pub mod event_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with EventServiceServer.
@@ -1877,7 +2012,8 @@ pub mod event_service_server {
         /// Server streaming response type for the Read method.
         type ReadStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ReadResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Reads the events of a stream, or of all streams, up to the current end.
         /// NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
@@ -1889,7 +2025,8 @@ pub mod event_service_server {
         /// Server streaming response type for the Subscribe method.
         type SubscribeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SubscribeResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
@@ -1905,51 +2042,78 @@ pub mod event_service_server {
         async fn list_streams(
             &self,
             request: tonic::Request<super::ListStreamsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListStreamsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListStreamsResponse>,
+            tonic::Status,
+        >;
         /// Lists the topics that Kafka's clients have created, also those without records.
         async fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        >;
         /// Describes one stream, even if it was deleted. NOT_FOUND if it never existed.
         async fn describe_stream(
             &self,
             request: tonic::Request<super::DescribeStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeStreamResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStreamResponse>,
+            tonic::Status,
+        >;
         /// Sets the retention limits of a stream. They apply to existing and future events, and can be set
         /// before the first event.
         async fn set_stream_limits(
             &self,
             request: tonic::Request<super::SetStreamLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetStreamLimitsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetStreamLimitsResponse>,
+            tonic::Status,
+        >;
         /// Sets the rule for a prefix: the retention limits of each existing and future stream whose name
         /// starts with it. A stream follows one set of limits: its own if it has any, or else those of its
         /// longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
         async fn set_prefix_limits(
             &self,
             request: tonic::Request<super::SetPrefixLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetPrefixLimitsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetPrefixLimitsResponse>,
+            tonic::Status,
+        >;
         /// Lists the rules for prefixes.
         async fn list_prefix_limits(
             &self,
             request: tonic::Request<super::ListPrefixLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListPrefixLimitsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListPrefixLimitsResponse>,
+            tonic::Status,
+        >;
         /// Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may.
         async fn set_topic_defaults(
             &self,
             request: tonic::Request<super::SetTopicDefaultsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetTopicDefaultsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetTopicDefaultsResponse>,
+            tonic::Status,
+        >;
         /// Returns those settings.
         async fn get_topic_defaults(
             &self,
             request: tonic::Request<super::GetTopicDefaultsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetTopicDefaultsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopicDefaultsResponse>,
+            tonic::Status,
+        >;
         /// Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
         /// does not exist; OUT_OF_RANGE if the version or position is beyond its next event.
         async fn trim_stream(
             &self,
             request: tonic::Request<super::TrimStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::TrimStreamResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TrimStreamResponse>,
+            tonic::Status,
+        >;
         /// Deletes all events of a stream, and its limits. A later append creates the stream again and
         /// continues with the next version, so that a version never refers to two events. NOT_FOUND if
         /// the stream does not exist; ABORTED with the actual version if the expected version does not
@@ -1957,26 +2121,38 @@ pub mod event_service_server {
         async fn delete_stream(
             &self,
             request: tonic::Request<super::DeleteStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteStreamResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteStreamResponse>,
+            tonic::Status,
+        >;
         /// Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
         /// NOT_FOUND if the stream does not retain the event.
         async fn redact_event(
             &self,
             request: tonic::Request<super::RedactEventRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedactEventResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RedactEventResponse>,
+            tonic::Status,
+        >;
         /// Starts to remove from the files of all members what a stream no longer retains: its deleted,
         /// trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
         /// and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
         async fn erase_stream(
             &self,
             request: tonic::Request<super::EraseStreamRequest>,
-        ) -> std::result::Result<tonic::Response<super::EraseStreamResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EraseStreamResponse>,
+            tonic::Status,
+        >;
         /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
         /// its namespace.
         async fn describe_erasure(
             &self,
             request: tonic::Request<super::DescribeErasureRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeErasureResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeErasureResponse>,
+            tonic::Status,
+        >;
     }
     /// Stores streams of events, with one global order over all streams.
     #[derive(Debug)]
@@ -2000,7 +2176,10 @@ pub mod event_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2055,16 +2234,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/Append" => {
                     #[allow(non_camel_case_types)]
                     struct AppendSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::AppendRequest> for AppendSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::AppendRequest>
+                    for AppendSvc<T> {
                         type Response = super::AppendResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AppendRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as EventService>::append(&inner, request).await };
+                            let fut = async move {
+                                <T as EventService>::append(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2093,18 +2279,24 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/Read" => {
                     #[allow(non_camel_case_types)]
                     struct ReadSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::ServerStreamingService<super::ReadRequest> for ReadSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::ServerStreamingService<super::ReadRequest>
+                    for ReadSvc<T> {
                         type Response = super::ReadResponse;
                         type ResponseStream = T::ReadStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as EventService>::read(&inner, request).await };
+                            let fut = async move {
+                                <T as EventService>::read(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2133,14 +2325,16 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/Subscribe" => {
                     #[allow(non_camel_case_types)]
                     struct SubscribeSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService>
-                        tonic::server::ServerStreamingService<super::SubscribeRequest>
-                        for SubscribeSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::ServerStreamingService<super::SubscribeRequest>
+                    for SubscribeSvc<T> {
                         type Response = super::SubscribeResponse;
                         type ResponseStream = T::SubscribeStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SubscribeRequest>,
@@ -2177,9 +2371,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/ListStreams" => {
                     #[allow(non_camel_case_types)]
                     struct ListStreamsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::ListStreamsRequest> for ListStreamsSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::ListStreamsRequest>
+                    for ListStreamsSvc<T> {
                         type Response = super::ListStreamsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListStreamsRequest>,
@@ -2216,9 +2416,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/ListTopics" => {
                     #[allow(non_camel_case_types)]
                     struct ListTopicsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::ListTopicsRequest> for ListTopicsSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::ListTopicsRequest>
+                    for ListTopicsSvc<T> {
                         type Response = super::ListTopicsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListTopicsRequest>,
@@ -2255,11 +2461,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/DescribeStream" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeStreamSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::DescribeStreamRequest>
-                        for DescribeStreamSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::DescribeStreamRequest>
+                    for DescribeStreamSvc<T> {
                         type Response = super::DescribeStreamResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeStreamRequest>,
@@ -2296,18 +2506,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/SetStreamLimits" => {
                     #[allow(non_camel_case_types)]
                     struct SetStreamLimitsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::SetStreamLimitsRequest>
-                        for SetStreamLimitsSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::SetStreamLimitsRequest>
+                    for SetStreamLimitsSvc<T> {
                         type Response = super::SetStreamLimitsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetStreamLimitsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as EventService>::set_stream_limits(&inner, request).await
+                                <T as EventService>::set_stream_limits(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2337,18 +2552,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/SetPrefixLimits" => {
                     #[allow(non_camel_case_types)]
                     struct SetPrefixLimitsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::SetPrefixLimitsRequest>
-                        for SetPrefixLimitsSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::SetPrefixLimitsRequest>
+                    for SetPrefixLimitsSvc<T> {
                         type Response = super::SetPrefixLimitsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetPrefixLimitsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as EventService>::set_prefix_limits(&inner, request).await
+                                <T as EventService>::set_prefix_limits(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2378,19 +2598,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/ListPrefixLimits" => {
                     #[allow(non_camel_case_types)]
                     struct ListPrefixLimitsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService>
-                        tonic::server::UnaryService<super::ListPrefixLimitsRequest>
-                        for ListPrefixLimitsSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::ListPrefixLimitsRequest>
+                    for ListPrefixLimitsSvc<T> {
                         type Response = super::ListPrefixLimitsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListPrefixLimitsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as EventService>::list_prefix_limits(&inner, request).await
+                                <T as EventService>::list_prefix_limits(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2420,19 +2644,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/SetTopicDefaults" => {
                     #[allow(non_camel_case_types)]
                     struct SetTopicDefaultsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService>
-                        tonic::server::UnaryService<super::SetTopicDefaultsRequest>
-                        for SetTopicDefaultsSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::SetTopicDefaultsRequest>
+                    for SetTopicDefaultsSvc<T> {
                         type Response = super::SetTopicDefaultsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetTopicDefaultsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as EventService>::set_topic_defaults(&inner, request).await
+                                <T as EventService>::set_topic_defaults(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2462,19 +2690,23 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/GetTopicDefaults" => {
                     #[allow(non_camel_case_types)]
                     struct GetTopicDefaultsSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService>
-                        tonic::server::UnaryService<super::GetTopicDefaultsRequest>
-                        for GetTopicDefaultsSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::GetTopicDefaultsRequest>
+                    for GetTopicDefaultsSvc<T> {
                         type Response = super::GetTopicDefaultsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetTopicDefaultsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as EventService>::get_topic_defaults(&inner, request).await
+                                <T as EventService>::get_topic_defaults(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -2504,9 +2736,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/TrimStream" => {
                     #[allow(non_camel_case_types)]
                     struct TrimStreamSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::TrimStreamRequest> for TrimStreamSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::TrimStreamRequest>
+                    for TrimStreamSvc<T> {
                         type Response = super::TrimStreamResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TrimStreamRequest>,
@@ -2543,11 +2781,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/DeleteStream" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteStreamSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::DeleteStreamRequest>
-                        for DeleteStreamSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::DeleteStreamRequest>
+                    for DeleteStreamSvc<T> {
                         type Response = super::DeleteStreamResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteStreamRequest>,
@@ -2584,9 +2826,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/RedactEvent" => {
                     #[allow(non_camel_case_types)]
                     struct RedactEventSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::RedactEventRequest> for RedactEventSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::RedactEventRequest>
+                    for RedactEventSvc<T> {
                         type Response = super::RedactEventResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RedactEventRequest>,
@@ -2623,9 +2871,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/EraseStream" => {
                     #[allow(non_camel_case_types)]
                     struct EraseStreamSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::EraseStreamRequest> for EraseStreamSvc<T> {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::EraseStreamRequest>
+                    for EraseStreamSvc<T> {
                         type Response = super::EraseStreamResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EraseStreamRequest>,
@@ -2662,11 +2916,15 @@ pub mod event_service_server {
                 "/quorate.event.v1.EventService/DescribeErasure" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeErasureSvc<T: EventService>(pub Arc<T>);
-                    impl<T: EventService> tonic::server::UnaryService<super::DescribeErasureRequest>
-                        for DescribeErasureSvc<T>
-                    {
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::DescribeErasureRequest>
+                    for DescribeErasureSvc<T> {
                         type Response = super::DescribeErasureResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeErasureRequest>,
@@ -2700,16 +2958,25 @@ pub mod event_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

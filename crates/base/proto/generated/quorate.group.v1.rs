@@ -981,10 +981,10 @@ pub mod group_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Distributes events among the consumers of a group. The state of a group is replicated: it survives
     /// failovers and restarts, and consumers can call any node.
     ///
@@ -1027,13 +1027,14 @@ pub mod group_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             GroupServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1077,27 +1078,43 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRequest>,
         ) -> std::result::Result<tonic::Response<super::CreateResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Create");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Create",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Create"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Create"));
             self.inner.unary(req, path, codec).await
         }
         /// Describes a group: its settings and its progress. NOT_FOUND if it does not exist.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Describe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Describe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Describe"));
@@ -1109,14 +1126,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateRequest>,
         ) -> std::result::Result<tonic::Response<super::UpdateResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Update");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Update",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Update"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Update"));
             self.inner.unary(req, path, codec).await
         }
         /// Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
@@ -1126,13 +1150,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SeekRequest>,
         ) -> std::result::Result<tonic::Response<super::SeekResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Seek");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Seek",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Seek"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Seek"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
@@ -1141,14 +1173,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Delete");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Delete",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Delete"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Delete"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the groups with their progress.
@@ -1156,13 +1195,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/List");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/List",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "List"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "List"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the groups of Kafka's clients with their lag. Their names are independent of the other
@@ -1170,13 +1217,22 @@ pub mod group_service_client {
         pub async fn list_kafka(
             &mut self,
             request: impl tonic::IntoRequest<super::ListKafkaRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListKafkaResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListKafkaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/ListKafka");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/ListKafka",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.group.v1.GroupService", "ListKafka"));
@@ -1186,18 +1242,27 @@ pub mod group_service_client {
         pub async fn describe_kafka(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeKafkaRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeKafkaResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKafkaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.group.v1.GroupService/DescribeKafka",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "DescribeKafka"));
+                .insert(
+                    GrpcMethod::new("quorate.group.v1.GroupService", "DescribeKafka"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
@@ -1207,13 +1272,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRequest>,
         ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Fetch");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Fetch",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Fetch"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Fetch"));
             self.inner.unary(req, path, codec).await
         }
         /// Settles events that a consumer has fetched. A settlement also counts after the timeout, until
@@ -1222,14 +1295,21 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SettleRequest>,
         ) -> std::result::Result<tonic::Response<super::SettleResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Settle");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Settle",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Settle"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Settle"));
             self.inner.unary(req, path, codec).await
         }
         /// Starts the `ack_timeout` of deliveries again, for a consumer that is still working on them.
@@ -1237,28 +1317,43 @@ pub mod group_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ExtendRequest>,
         ) -> std::result::Result<tonic::Response<super::ExtendResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/Extend");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Extend",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.group.v1.GroupService", "Extend"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Extend"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists parked events.
         pub async fn list_parked(
             &mut self,
             request: impl tonic::IntoRequest<super::ListParkedRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListParkedResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListParkedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/ListParked");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/ListParked",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.group.v1.GroupService", "ListParked"));
@@ -1268,17 +1363,27 @@ pub mod group_service_client {
         pub async fn settle_parked(
             &mut self,
             request: impl tonic::IntoRequest<super::SettleParkedRequest>,
-        ) -> std::result::Result<tonic::Response<super::SettleParkedResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SettleParkedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.group.v1.GroupService/SettleParked");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/SettleParked",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "SettleParked"));
+                .insert(
+                    GrpcMethod::new("quorate.group.v1.GroupService", "SettleParked"),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1290,7 +1395,7 @@ pub mod group_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with GroupServiceServer.
@@ -1309,7 +1414,10 @@ pub mod group_service_server {
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
         /// Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
         /// flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
         async fn update(
@@ -1339,12 +1447,18 @@ pub mod group_service_server {
         async fn list_kafka(
             &self,
             request: tonic::Request<super::ListKafkaRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListKafkaResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListKafkaResponse>,
+            tonic::Status,
+        >;
         /// Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist.
         async fn describe_kafka(
             &self,
             request: tonic::Request<super::DescribeKafkaRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeKafkaResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKafkaResponse>,
+            tonic::Status,
+        >;
         /// Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
         /// an event within the group's `ack_timeout`, it is given out again, and from then on
         /// alone in its response. NOT_FOUND if the group does not exist.
@@ -1367,12 +1481,18 @@ pub mod group_service_server {
         async fn list_parked(
             &self,
             request: tonic::Request<super::ListParkedRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListParkedResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListParkedResponse>,
+            tonic::Status,
+        >;
         /// Delivers parked events again, or drops them.
         async fn settle_parked(
             &self,
             request: tonic::Request<super::SettleParkedRequest>,
-        ) -> std::result::Result<tonic::Response<super::SettleParkedResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SettleParkedResponse>,
+            tonic::Status,
+        >;
     }
     /// Distributes events among the consumers of a group. The state of a group is replicated: it survives
     /// failovers and restarts, and consumers can call any node.
@@ -1399,7 +1519,10 @@ pub mod group_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1454,16 +1577,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Create" => {
                     #[allow(non_camel_case_types)]
                     struct CreateSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::CreateRequest> for CreateSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::CreateRequest>
+                    for CreateSvc<T> {
                         type Response = super::CreateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CreateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::create(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::create(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1492,16 +1622,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::DescribeRequest> for DescribeSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
                         type Response = super::DescribeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::describe(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::describe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1530,16 +1667,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Update" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::UpdateRequest> for UpdateSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::UpdateRequest>
+                    for UpdateSvc<T> {
                         type Response = super::UpdateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::update(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::update(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1568,16 +1712,21 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Seek" => {
                     #[allow(non_camel_case_types)]
                     struct SeekSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::SeekRequest> for SeekSvc<T> {
+                    impl<T: GroupService> tonic::server::UnaryService<super::SeekRequest>
+                    for SeekSvc<T> {
                         type Response = super::SeekResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SeekRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::seek(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::seek(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1606,16 +1755,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Delete" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::DeleteRequest> for DeleteSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::DeleteRequest>
+                    for DeleteSvc<T> {
                         type Response = super::DeleteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::delete(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1644,16 +1800,21 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::ListRequest> for ListSvc<T> {
+                    impl<T: GroupService> tonic::server::UnaryService<super::ListRequest>
+                    for ListSvc<T> {
                         type Response = super::ListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::list(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1682,9 +1843,15 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/ListKafka" => {
                     #[allow(non_camel_case_types)]
                     struct ListKafkaSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::ListKafkaRequest> for ListKafkaSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::ListKafkaRequest>
+                    for ListKafkaSvc<T> {
                         type Response = super::ListKafkaResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListKafkaRequest>,
@@ -1721,11 +1888,15 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/DescribeKafka" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeKafkaSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::DescribeKafkaRequest>
-                        for DescribeKafkaSvc<T>
-                    {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::DescribeKafkaRequest>
+                    for DescribeKafkaSvc<T> {
                         type Response = super::DescribeKafkaResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeKafkaRequest>,
@@ -1762,16 +1933,22 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Fetch" => {
                     #[allow(non_camel_case_types)]
                     struct FetchSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::FetchRequest> for FetchSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::FetchRequest> for FetchSvc<T> {
                         type Response = super::FetchResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FetchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::fetch(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::fetch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1800,16 +1977,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Settle" => {
                     #[allow(non_camel_case_types)]
                     struct SettleSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::SettleRequest> for SettleSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::SettleRequest>
+                    for SettleSvc<T> {
                         type Response = super::SettleResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SettleRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::settle(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::settle(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1838,16 +2022,23 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/Extend" => {
                     #[allow(non_camel_case_types)]
                     struct ExtendSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::ExtendRequest> for ExtendSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::ExtendRequest>
+                    for ExtendSvc<T> {
                         type Response = super::ExtendResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExtendRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as GroupService>::extend(&inner, request).await };
+                            let fut = async move {
+                                <T as GroupService>::extend(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1876,9 +2067,15 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/ListParked" => {
                     #[allow(non_camel_case_types)]
                     struct ListParkedSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::ListParkedRequest> for ListParkedSvc<T> {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::ListParkedRequest>
+                    for ListParkedSvc<T> {
                         type Response = super::ListParkedResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListParkedRequest>,
@@ -1915,11 +2112,15 @@ pub mod group_service_server {
                 "/quorate.group.v1.GroupService/SettleParked" => {
                     #[allow(non_camel_case_types)]
                     struct SettleParkedSvc<T: GroupService>(pub Arc<T>);
-                    impl<T: GroupService> tonic::server::UnaryService<super::SettleParkedRequest>
-                        for SettleParkedSvc<T>
-                    {
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::SettleParkedRequest>
+                    for SettleParkedSvc<T> {
                         type Response = super::SettleParkedResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SettleParkedRequest>,
@@ -1953,16 +2154,25 @@ pub mod group_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

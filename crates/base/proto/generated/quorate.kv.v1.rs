@@ -125,7 +125,17 @@ pub struct WholeRange {
 /// Nested message and enum types in `WholeRange`.
 pub mod whole_range {
     /// A field to sort by. Keys with equal fields are in ascending order.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum SortBy {
         /// The key.
@@ -439,7 +449,17 @@ pub struct Compare {
 /// Nested message and enum types in `Compare`.
 pub mod compare {
     /// How to compare the key's field with the given value.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Operator {
         /// Not set: INVALID_ARGUMENT.
@@ -685,7 +705,17 @@ pub struct KvEvent {
 /// Nested message and enum types in `KvEvent`.
 pub mod kv_event {
     /// The kind of change.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// Never sent.
@@ -1050,10 +1080,10 @@ pub mod kv_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     /// none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     /// elections, instances, documents and members have another one, the coordination revision.
@@ -1095,13 +1125,14 @@ pub mod kv_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KvServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1142,13 +1173,21 @@ pub mod kv_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
         ) -> std::result::Result<tonic::Response<super::RangeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/Range");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/Range",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "Range"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Range"));
             self.inner.unary(req, path, codec).await
         }
         /// Writes one key. FAILED_PRECONDITION if `require_lock` is not held.
@@ -1156,13 +1195,21 @@ pub mod kv_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PutRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/Put");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/Put",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "Put"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Put"));
             self.inner.unary(req, path, codec).await
         }
         /// Writes many keys over one stream. The puts are applied in order, each at most once, and each is
@@ -1182,13 +1229,21 @@ pub mod kv_service_client {
             tonic::Response<tonic::codec::Streaming<super::PutStreamResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/PutStream");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/PutStream",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "PutStream"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "PutStream"));
             self.inner.streaming(req, path, codec).await
         }
         /// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
@@ -1197,15 +1252,25 @@ pub mod kv_service_client {
         pub async fn delete_range(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRangeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRangeResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/DeleteRange");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/DeleteRange",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "DeleteRange"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "DeleteRange"));
             self.inner.unary(req, path, codec).await
         }
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
@@ -1216,13 +1281,21 @@ pub mod kv_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
         ) -> std::result::Result<tonic::Response<super::TxnResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/Txn");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/Txn",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "Txn"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Txn"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams the changes of a key or range: first those since `start_revision`, then new ones.
@@ -1234,13 +1307,21 @@ pub mod kv_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/Watch");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/Watch",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "Watch"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Discards the history of keys up to a revision. The newest version of each existing key is kept.
@@ -1248,60 +1329,97 @@ pub mod kv_service_client {
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CompactResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/Compact");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/Compact",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "Compact"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Compact"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
         pub async fn set_retention(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRetentionRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetRetentionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetRetentionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/SetRetention");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SetRetention",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "SetRetention"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SetRetention"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns that setting, and how much history there is.
         pub async fn get_retention(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRetentionRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRetentionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRetentionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/GetRetention");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/GetRetention",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetRetention"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetRetention"));
             self.inner.unary(req, path, codec).await
         }
         /// Sets how much one deletion, transaction or lease may cover.
         pub async fn set_write_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::SetWriteLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetWriteLimitsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetWriteLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/SetWriteLimits");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SetWriteLimits",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SetWriteLimits"));
@@ -1311,14 +1429,22 @@ pub mod kv_service_client {
         pub async fn get_write_limits(
             &mut self,
             request: impl tonic::IntoRequest<super::GetWriteLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetWriteLimitsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetWriteLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/GetWriteLimits");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/GetWriteLimits",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetWriteLimits"));
@@ -1329,14 +1455,22 @@ pub mod kv_service_client {
         pub async fn skip_revisions(
             &mut self,
             request: impl tonic::IntoRequest<super::SkipRevisionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SkipRevisionsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SkipRevisionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.kv.v1.KvService/SkipRevisions");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SkipRevisions",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SkipRevisions"));
@@ -1351,7 +1485,7 @@ pub mod kv_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KvServiceServer.
@@ -1371,7 +1505,8 @@ pub mod kv_service_server {
         /// Server streaming response type for the PutStream method.
         type PutStreamStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PutStreamResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Writes many keys over one stream. The puts are applied in order, each at most once, and each is
         /// durable and applied before it is acknowledged. The server batches waiting puts, so one put per
@@ -1393,7 +1528,10 @@ pub mod kv_service_server {
         async fn delete_range(
             &self,
             request: tonic::Request<super::DeleteRangeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteRangeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRangeResponse>,
+            tonic::Status,
+        >;
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
         /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
         /// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
@@ -1405,7 +1543,8 @@ pub mod kv_service_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams the changes of a key or range: first those since `start_revision`, then new ones.
         /// Slow readers are served from history and never slow down writers.
@@ -1423,28 +1562,43 @@ pub mod kv_service_server {
         async fn set_retention(
             &self,
             request: tonic::Request<super::SetRetentionRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetRetentionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetRetentionResponse>,
+            tonic::Status,
+        >;
         /// Returns that setting, and how much history there is.
         async fn get_retention(
             &self,
             request: tonic::Request<super::GetRetentionRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRetentionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRetentionResponse>,
+            tonic::Status,
+        >;
         /// Sets how much one deletion, transaction or lease may cover.
         async fn set_write_limits(
             &self,
             request: tonic::Request<super::SetWriteLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetWriteLimitsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SetWriteLimitsResponse>,
+            tonic::Status,
+        >;
         /// Returns that setting.
         async fn get_write_limits(
             &self,
             request: tonic::Request<super::GetWriteLimitsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetWriteLimitsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetWriteLimitsResponse>,
+            tonic::Status,
+        >;
         /// Raises the revision without changing a key, and discards all history, so that revisions stay
         /// above those of a store that this one replaces. Watches of keys end as compacted.
         async fn skip_revisions(
             &self,
             request: tonic::Request<super::SkipRevisionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::SkipRevisionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SkipRevisionsResponse>,
+            tonic::Status,
+        >;
     }
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     /// none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
@@ -1470,7 +1624,10 @@ pub mod kv_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1525,15 +1682,21 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/Range" => {
                     #[allow(non_camel_case_types)]
                     struct RangeSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::RangeRequest> for RangeSvc<T> {
+                    impl<T: KvService> tonic::server::UnaryService<super::RangeRequest>
+                    for RangeSvc<T> {
                         type Response = super::RangeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RangeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as KvService>::range(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::range(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1562,15 +1725,21 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/Put" => {
                     #[allow(non_camel_case_types)]
                     struct PutSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::PutRequest> for PutSvc<T> {
+                    impl<T: KvService> tonic::server::UnaryService<super::PutRequest>
+                    for PutSvc<T> {
                         type Response = super::PutResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PutRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as KvService>::put(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::put(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1599,18 +1768,26 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/PutStream" => {
                     #[allow(non_camel_case_types)]
                     struct PutStreamSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::StreamingService<super::PutStreamRequest> for PutStreamSvc<T> {
+                    impl<
+                        T: KvService,
+                    > tonic::server::StreamingService<super::PutStreamRequest>
+                    for PutStreamSvc<T> {
                         type Response = super::PutStreamResponse;
                         type ResponseStream = T::PutStreamStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::PutStreamRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::PutStreamRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as KvService>::put_stream(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::put_stream(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1639,9 +1816,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/DeleteRange" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteRangeSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::DeleteRangeRequest> for DeleteRangeSvc<T> {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::DeleteRangeRequest>
+                    for DeleteRangeSvc<T> {
                         type Response = super::DeleteRangeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRangeRequest>,
@@ -1678,15 +1861,21 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/Txn" => {
                     #[allow(non_camel_case_types)]
                     struct TxnSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::TxnRequest> for TxnSvc<T> {
+                    impl<T: KvService> tonic::server::UnaryService<super::TxnRequest>
+                    for TxnSvc<T> {
                         type Response = super::TxnResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TxnRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as KvService>::txn(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::txn(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1715,17 +1904,24 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<
+                        T: KvService,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchResponse;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as KvService>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1754,16 +1950,21 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/Compact" => {
                     #[allow(non_camel_case_types)]
                     struct CompactSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::CompactRequest> for CompactSvc<T> {
+                    impl<T: KvService> tonic::server::UnaryService<super::CompactRequest>
+                    for CompactSvc<T> {
                         type Response = super::CompactResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CompactRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as KvService>::compact(&inner, request).await };
+                            let fut = async move {
+                                <T as KvService>::compact(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1792,9 +1993,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/SetRetention" => {
                     #[allow(non_camel_case_types)]
                     struct SetRetentionSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::SetRetentionRequest> for SetRetentionSvc<T> {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SetRetentionRequest>
+                    for SetRetentionSvc<T> {
                         type Response = super::SetRetentionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetRetentionRequest>,
@@ -1831,9 +2038,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/GetRetention" => {
                     #[allow(non_camel_case_types)]
                     struct GetRetentionSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::GetRetentionRequest> for GetRetentionSvc<T> {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::GetRetentionRequest>
+                    for GetRetentionSvc<T> {
                         type Response = super::GetRetentionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRetentionRequest>,
@@ -1870,11 +2083,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/SetWriteLimits" => {
                     #[allow(non_camel_case_types)]
                     struct SetWriteLimitsSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::SetWriteLimitsRequest>
-                        for SetWriteLimitsSvc<T>
-                    {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SetWriteLimitsRequest>
+                    for SetWriteLimitsSvc<T> {
                         type Response = super::SetWriteLimitsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetWriteLimitsRequest>,
@@ -1911,11 +2128,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/GetWriteLimits" => {
                     #[allow(non_camel_case_types)]
                     struct GetWriteLimitsSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::GetWriteLimitsRequest>
-                        for GetWriteLimitsSvc<T>
-                    {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::GetWriteLimitsRequest>
+                    for GetWriteLimitsSvc<T> {
                         type Response = super::GetWriteLimitsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetWriteLimitsRequest>,
@@ -1952,11 +2173,15 @@ pub mod kv_service_server {
                 "/quorate.kv.v1.KvService/SkipRevisions" => {
                     #[allow(non_camel_case_types)]
                     struct SkipRevisionsSvc<T: KvService>(pub Arc<T>);
-                    impl<T: KvService> tonic::server::UnaryService<super::SkipRevisionsRequest>
-                        for SkipRevisionsSvc<T>
-                    {
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SkipRevisionsRequest>
+                    for SkipRevisionsSvc<T> {
                         type Response = super::SkipRevisionsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SkipRevisionsRequest>,
@@ -1990,16 +2215,25 @@ pub mod kv_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

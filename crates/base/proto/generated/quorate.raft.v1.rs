@@ -307,7 +307,15 @@ pub mod repair_request {
     pub mod page {
         /// Whether rows were read.
         #[derive(
-            Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration,
+            Clone,
+            Copy,
+            Debug,
+            PartialEq,
+            Eq,
+            Hash,
+            PartialOrd,
+            Ord,
+            ::prost::Enumeration
         )]
         #[repr(i32)]
         pub enum Outcome {
@@ -356,7 +364,17 @@ pub mod repair_request {
         }
     }
     /// A message without data.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Signal {
         /// Not valid.
@@ -568,7 +586,17 @@ pub struct Entry {
 /// Nested message and enum types in `Entry`.
 pub mod entry {
     /// The kind of content.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         /// Not valid.
@@ -1643,10 +1671,10 @@ pub mod raft_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Elects leaders, replicates the log and forwards requests of followers. Messages carry the
     /// sender's identity: requests from nodes outside the cluster are answered but have no effect.
     #[derive(Debug, Clone)]
@@ -1687,13 +1715,14 @@ pub mod raft_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RaftServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1734,14 +1763,22 @@ pub mod raft_service_client {
         pub async fn request_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::RequestVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestVoteResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestVoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/RequestVote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/RequestVote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "RequestVote"));
@@ -1751,17 +1788,25 @@ pub mod raft_service_client {
         /// nodes and lane; responses are cumulative, so there may be fewer of them than requests.
         pub async fn append_entries(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::AppendEntriesRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::AppendEntriesRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::AppendEntriesResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/AppendEntries");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/AppendEntries",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "AppendEntries"));
@@ -1773,21 +1818,30 @@ pub mod raft_service_client {
         /// continues it; DATA_LOSS requests that after a damaged chunk.
         pub async fn install_snapshot(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::InstallSnapshotRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::InstallSnapshotRequest,
+            >,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::InstallSnapshotResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.raft.v1.RaftService/InstallSnapshot",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "InstallSnapshot"));
+                .insert(
+                    GrpcMethod::new("quorate.raft.v1.RaftService", "InstallSnapshot"),
+                );
             self.inner.streaming(req, path, codec).await
         }
         /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
@@ -1795,31 +1849,49 @@ pub mod raft_service_client {
         pub async fn summarize_state(
             &mut self,
             request: impl tonic::IntoRequest<super::SummarizeStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SummarizeStateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SummarizeStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/SummarizeState");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/SummarizeState",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "SummarizeState"));
+                .insert(
+                    GrpcMethod::new("quorate.raft.v1.RaftService", "SummarizeState"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Makes the target of a leadership transfer start an election immediately (thesis §3.10).
         pub async fn timeout_now(
             &mut self,
             request: impl tonic::IntoRequest<super::TimeoutNowRequest>,
-        ) -> std::result::Result<tonic::Response<super::TimeoutNowResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TimeoutNowResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/TimeoutNow");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/TimeoutNow",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "TimeoutNow"));
@@ -1831,13 +1903,22 @@ pub mod raft_service_client {
         pub async fn handshake(
             &mut self,
             request: impl tonic::IntoRequest<super::HandshakeRequest>,
-        ) -> std::result::Result<tonic::Response<super::HandshakeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::HandshakeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/Handshake");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Handshake",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Handshake"));
@@ -1852,15 +1933,23 @@ pub mod raft_service_client {
             tonic::Response<tonic::codec::Streaming<super::AwaitCallbacksResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/AwaitCallbacks");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/AwaitCallbacks",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "AwaitCallbacks"));
+                .insert(
+                    GrpcMethod::new("quorate.raft.v1.RaftService", "AwaitCallbacks"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
         /// Carries an HTTP/2 connection in the other direction, on which the caller serves this service.
@@ -1872,13 +1961,21 @@ pub mod raft_service_client {
             tonic::Response<tonic::codec::Streaming<super::TunnelResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/Tunnel");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Tunnel",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Tunnel"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Tunnel"));
             self.inner.streaming(req, path, codec).await
         }
         /// Binds an empty disk to a member's id, through the log. Safe to repeat with the same disk.
@@ -1887,13 +1984,21 @@ pub mod raft_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/Join");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Join",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Join"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Join"));
             self.inner.unary(req, path, codec).await
         }
         /// Asks whether a node may still found the cluster, or is expected to join it. Changes nothing and
@@ -1901,14 +2006,22 @@ pub mod raft_service_client {
         pub async fn check_founder(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckFounderRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckFounderResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFounderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/CheckFounder");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/CheckFounder",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CheckFounder"));
@@ -1919,14 +2032,22 @@ pub mod raft_service_client {
         pub async fn replace_self(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceSelfRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceSelfResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceSelfResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/ReplaceSelf");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/ReplaceSelf",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ReplaceSelf"));
@@ -1941,12 +2062,18 @@ pub mod raft_service_client {
             tonic::Response<tonic::codec::Streaming<super::CopyStateResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/CopyState");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/CopyState",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CopyState"));
@@ -1960,26 +2087,43 @@ pub mod raft_service_client {
             tonic::Response<tonic::codec::Streaming<super::ForwardResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/Forward");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Forward",
+            );
             let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Forward"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
         /// Carries out one step of a scrub. Members that answer UNIMPLEMENTED are left out of it.
         pub async fn scrub_step(
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubStepRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScrubStepResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ScrubStepResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/ScrubStep");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/ScrubStep",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ScrubStep"));
@@ -1990,27 +2134,43 @@ pub mod raft_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RepairRequest>,
         ) -> std::result::Result<tonic::Response<super::RepairResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/Repair");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Repair",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Repair"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Repair"));
             self.inner.unary(req, path, codec).await
         }
         /// Describes the answering node.
         pub async fn node_status(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/NodeStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/NodeStatus",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "NodeStatus"));
@@ -2021,13 +2181,22 @@ pub mod raft_service_client {
         pub async fn serve_read(
             &mut self,
             request: impl tonic::IntoRequest<super::ServeReadRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServeReadResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ServeReadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.raft.v1.RaftService/ServeRead");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/ServeRead",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ServeRead"));
@@ -2042,7 +2211,7 @@ pub mod raft_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServiceServer.
@@ -2054,22 +2223,30 @@ pub mod raft_service_server {
         async fn request_vote(
             &self,
             request: tonic::Request<super::RequestVoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::RequestVoteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RequestVoteResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the AppendEntries method.
         type AppendEntriesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AppendEntriesResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Replicates log entries and carries heartbeats (Raft §5.3). One long-lived stream per pair of
         /// nodes and lane; responses are cumulative, so there may be fewer of them than requests.
         async fn append_entries(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendEntriesRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendEntriesStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::AppendEntriesStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the InstallSnapshot method.
         type InstallSnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::InstallSnapshotResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Sends a snapshot in checksummed chunks (Raft §7). The receiver first responds with the number
         /// of the chunk that it needs next, then acknowledges chunks, and finally reports whether it has
@@ -2078,40 +2255,57 @@ pub mod raft_service_server {
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::InstallSnapshotStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::InstallSnapshotStream>,
+            tonic::Status,
+        >;
         /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
         /// FAILED_PRECONDITION if the receiver needs the whole state.
         async fn summarize_state(
             &self,
             request: tonic::Request<super::SummarizeStateRequest>,
-        ) -> std::result::Result<tonic::Response<super::SummarizeStateResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SummarizeStateResponse>,
+            tonic::Status,
+        >;
         /// Makes the target of a leadership transfer start an election immediately (thesis §3.10).
         async fn timeout_now(
             &self,
             request: tonic::Request<super::TimeoutNowRequest>,
-        ) -> std::result::Result<tonic::Response<super::TimeoutNowResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TimeoutNowResponse>,
+            tonic::Status,
+        >;
         /// Exchanges identities when a connection opens. FAILED_PRECONDITION if the caller belongs to
         /// another cluster or came back with another disk; NOT_FOUND if the caller intended to reach
         /// another node.
         async fn handshake(
             &self,
             request: tonic::Request<super::HandshakeRequest>,
-        ) -> std::result::Result<tonic::Response<super::HandshakeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::HandshakeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the AwaitCallbacks method.
         type AwaitCallbacksStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AwaitCallbacksResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Receives the callee's requests to dial it, which it sends if it cannot dial the caller.
         /// FAILED_PRECONDITION unless the caller is a member whose disk the callee knows.
         async fn await_callbacks(
             &self,
             request: tonic::Request<super::AwaitCallbacksRequest>,
-        ) -> std::result::Result<tonic::Response<Self::AwaitCallbacksStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::AwaitCallbacksStream>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Tunnel method.
         type TunnelStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TunnelResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Carries an HTTP/2 connection in the other direction, on which the caller serves this service.
         /// FAILED_PRECONDITION as for AwaitCallbacks; NOT_FOUND if the callee has not requested the tunnel.
@@ -2130,17 +2324,24 @@ pub mod raft_service_server {
         async fn check_founder(
             &self,
             request: tonic::Request<super::CheckFounderRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckFounderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFounderResponse>,
+            tonic::Status,
+        >;
         /// Gives a member whose log is damaged a successor, and binds a new disk to that. Safe to repeat
         /// with the same disk. NOT_FOUND if the member was removed; any other refusal may be retried.
         async fn replace_self(
             &self,
             request: tonic::Request<super::ReplaceSelfRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceSelfResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceSelfResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CopyState method.
         type CopyStateStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CopyStateResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Sends the whole state to a member that has lost its own but kept its log. Needs no leader.
         /// NOT_FOUND if the member was removed; any other refusal may be retried.
@@ -2151,7 +2352,8 @@ pub mod raft_service_server {
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Forwards requests from a follower to the leader, in batches.
         async fn forward(
@@ -2162,7 +2364,10 @@ pub mod raft_service_server {
         async fn scrub_step(
             &self,
             request: tonic::Request<super::ScrubStepRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScrubStepResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ScrubStepResponse>,
+            tonic::Status,
+        >;
         /// Delivers a message of a repair of the state. An answer is another call, in the other direction.
         async fn repair(
             &self,
@@ -2172,13 +2377,19 @@ pub mod raft_service_server {
         async fn node_status(
             &self,
             request: tonic::Request<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        >;
         /// Answers a client's linearizable read for a node that cannot. The receiver never forwards it
         /// again, and rejects it immediately if it would have to wait for a leader too.
         async fn serve_read(
             &self,
             request: tonic::Request<super::ServeReadRequest>,
-        ) -> std::result::Result<tonic::Response<super::ServeReadResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ServeReadResponse>,
+            tonic::Status,
+        >;
     }
     /// Elects leaders, replicates the log and forwards requests of followers. Messages carry the
     /// sender's identity: requests from nodes outside the cluster are answered but have no effect.
@@ -2203,7 +2414,10 @@ pub mod raft_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2258,9 +2472,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/RequestVote" => {
                     #[allow(non_camel_case_types)]
                     struct RequestVoteSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::RequestVoteRequest> for RequestVoteSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::RequestVoteRequest>
+                    for RequestVoteSvc<T> {
                         type Response = super::RequestVoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RequestVoteRequest>,
@@ -2297,17 +2517,21 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/AppendEntries" => {
                     #[allow(non_camel_case_types)]
                     struct AppendEntriesSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService>
-                        tonic::server::StreamingService<super::AppendEntriesRequest>
-                        for AppendEntriesSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::AppendEntriesRequest>
+                    for AppendEntriesSvc<T> {
                         type Response = super::AppendEntriesResponse;
                         type ResponseStream = T::AppendEntriesStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::AppendEntriesRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::AppendEntriesRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -2341,14 +2565,16 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/InstallSnapshot" => {
                     #[allow(non_camel_case_types)]
                     struct InstallSnapshotSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService>
-                        tonic::server::StreamingService<super::InstallSnapshotRequest>
-                        for InstallSnapshotSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::InstallSnapshotRequest>
+                    for InstallSnapshotSvc<T> {
                         type Response = super::InstallSnapshotResponse;
                         type ResponseStream = T::InstallSnapshotStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<
@@ -2387,11 +2613,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/SummarizeState" => {
                     #[allow(non_camel_case_types)]
                     struct SummarizeStateSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::SummarizeStateRequest>
-                        for SummarizeStateSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::SummarizeStateRequest>
+                    for SummarizeStateSvc<T> {
                         type Response = super::SummarizeStateResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SummarizeStateRequest>,
@@ -2428,9 +2658,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/TimeoutNow" => {
                     #[allow(non_camel_case_types)]
                     struct TimeoutNowSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::TimeoutNowRequest> for TimeoutNowSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::TimeoutNowRequest>
+                    for TimeoutNowSvc<T> {
                         type Response = super::TimeoutNowResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TimeoutNowRequest>,
@@ -2467,16 +2703,23 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/Handshake" => {
                     #[allow(non_camel_case_types)]
                     struct HandshakeSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::HandshakeRequest> for HandshakeSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::HandshakeRequest>
+                    for HandshakeSvc<T> {
                         type Response = super::HandshakeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HandshakeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::handshake(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::handshake(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2505,14 +2748,16 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/AwaitCallbacks" => {
                     #[allow(non_camel_case_types)]
                     struct AwaitCallbacksSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService>
-                        tonic::server::ServerStreamingService<super::AwaitCallbacksRequest>
-                        for AwaitCallbacksSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ServerStreamingService<super::AwaitCallbacksRequest>
+                    for AwaitCallbacksSvc<T> {
                         type Response = super::AwaitCallbacksResponse;
                         type ResponseStream = T::AwaitCallbacksStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AwaitCallbacksRequest>,
@@ -2549,18 +2794,26 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/Tunnel" => {
                     #[allow(non_camel_case_types)]
                     struct TunnelSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::StreamingService<super::TunnelRequest> for TunnelSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::TunnelRequest>
+                    for TunnelSvc<T> {
                         type Response = super::TunnelResponse;
                         type ResponseStream = T::TunnelStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::TunnelRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::TunnelRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::tunnel(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::tunnel(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2589,16 +2842,21 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: RaftService> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2627,11 +2885,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/CheckFounder" => {
                     #[allow(non_camel_case_types)]
                     struct CheckFounderSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::CheckFounderRequest>
-                        for CheckFounderSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::CheckFounderRequest>
+                    for CheckFounderSvc<T> {
                         type Response = super::CheckFounderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckFounderRequest>,
@@ -2668,9 +2930,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/ReplaceSelf" => {
                     #[allow(non_camel_case_types)]
                     struct ReplaceSelfSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::ReplaceSelfRequest> for ReplaceSelfSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::ReplaceSelfRequest>
+                    for ReplaceSelfSvc<T> {
                         type Response = super::ReplaceSelfResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReplaceSelfRequest>,
@@ -2707,14 +2975,16 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/CopyState" => {
                     #[allow(non_camel_case_types)]
                     struct CopyStateSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService>
-                        tonic::server::ServerStreamingService<super::CopyStateRequest>
-                        for CopyStateSvc<T>
-                    {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::ServerStreamingService<super::CopyStateRequest>
+                    for CopyStateSvc<T> {
                         type Response = super::CopyStateResponse;
                         type ResponseStream = T::CopyStateStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CopyStateRequest>,
@@ -2751,18 +3021,26 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/Forward" => {
                     #[allow(non_camel_case_types)]
                     struct ForwardSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::StreamingService<super::ForwardRequest> for ForwardSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::StreamingService<super::ForwardRequest>
+                    for ForwardSvc<T> {
                         type Response = super::ForwardResponse;
                         type ResponseStream = T::ForwardStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ForwardRequest>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ForwardRequest>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::forward(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::forward(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2791,9 +3069,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/ScrubStep" => {
                     #[allow(non_camel_case_types)]
                     struct ScrubStepSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::ScrubStepRequest> for ScrubStepSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::ScrubStepRequest>
+                    for ScrubStepSvc<T> {
                         type Response = super::ScrubStepResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ScrubStepRequest>,
@@ -2830,16 +3114,23 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/Repair" => {
                     #[allow(non_camel_case_types)]
                     struct RepairSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::RepairRequest> for RepairSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::RepairRequest>
+                    for RepairSvc<T> {
                         type Response = super::RepairResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RepairRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as RaftService>::repair(&inner, request).await };
+                            let fut = async move {
+                                <T as RaftService>::repair(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2868,9 +3159,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/NodeStatus" => {
                     #[allow(non_camel_case_types)]
                     struct NodeStatusSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::NodeStatusRequest> for NodeStatusSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::NodeStatusRequest>
+                    for NodeStatusSvc<T> {
                         type Response = super::NodeStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NodeStatusRequest>,
@@ -2907,9 +3204,15 @@ pub mod raft_service_server {
                 "/quorate.raft.v1.RaftService/ServeRead" => {
                     #[allow(non_camel_case_types)]
                     struct ServeReadSvc<T: RaftService>(pub Arc<T>);
-                    impl<T: RaftService> tonic::server::UnaryService<super::ServeReadRequest> for ServeReadSvc<T> {
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::ServeReadRequest>
+                    for ServeReadSvc<T> {
                         type Response = super::ServeReadResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ServeReadRequest>,
@@ -2943,16 +3246,25 @@ pub mod raft_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

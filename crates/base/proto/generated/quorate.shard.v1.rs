@@ -120,7 +120,17 @@ pub struct Member {
 /// Nested message and enum types in `Member`.
 pub mod member {
     /// What the member does in the assignment.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         /// Never sent.
@@ -218,7 +228,17 @@ pub struct Shard {
 /// Nested message and enum types in `Shard`.
 pub mod shard {
     /// The step that a shard is in.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         /// Never sent.
@@ -259,7 +279,17 @@ pub mod shard {
         }
     }
     /// What the owner has reported of its load.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Load {
         /// It has no owner, or one that reports nothing, which counts as LOADED.
@@ -785,10 +815,10 @@ pub mod shard_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Assigns shards to the instances of a service, and hands them over when the instances change.
     ///
     /// The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the
@@ -846,13 +876,14 @@ pub mod shard_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ShardServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -894,14 +925,21 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DefineRequest>,
         ) -> std::result::Result<tonic::Response<super::DefineResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Define");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Define",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Define"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Define"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a set. FAILED_PRECONDITION (SHARD_SET_IN_USE) while a member is present or one of its
@@ -910,14 +948,21 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Delete");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Delete",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Delete"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Delete"));
             self.inner.unary(req, path, codec).await
         }
         /// Makes an instance a member, for as long as it is registered with this session. NOT_FOUND if the
@@ -927,13 +972,21 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Join");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Join",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Join"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Join"));
             self.inner.unary(req, path, codec).await
         }
         /// Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
@@ -942,14 +995,21 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Report");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Report",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Report"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Report"));
             self.inner.unary(req, path, codec).await
         }
         /// Pins a shard to a member, or removes the pin. NOT_FOUND (INSTANCE_NOT_FOUND) if the instance is
@@ -958,26 +1018,43 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PinRequest>,
         ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Pin");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Pin",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Pin"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Pin"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a set with its members and shards.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Describe");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Describe",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Describe"));
@@ -988,13 +1065,21 @@ pub mod shard_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/List");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/List",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "List"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "List"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams a set, its members and its shards: a snapshot, then each change.
@@ -1005,13 +1090,21 @@ pub mod shard_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.shard.v1.ShardService/Watch");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.shard.v1.ShardService/Watch",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Watch"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.shard.v1.ShardService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
     }
@@ -1023,7 +1116,7 @@ pub mod shard_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ShardServiceServer.
@@ -1065,7 +1158,10 @@ pub mod shard_service_server {
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
         /// Returns a page of the sets.
         async fn list(
             &self,
@@ -1074,7 +1170,8 @@ pub mod shard_service_server {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Streams a set, its members and its shards: a snapshot, then each change.
         async fn watch(
@@ -1122,7 +1219,10 @@ pub mod shard_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1177,16 +1277,23 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Define" => {
                     #[allow(non_camel_case_types)]
                     struct DefineSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::DefineRequest> for DefineSvc<T> {
+                    impl<
+                        T: ShardService,
+                    > tonic::server::UnaryService<super::DefineRequest>
+                    for DefineSvc<T> {
                         type Response = super::DefineResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DefineRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::define(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::define(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1215,16 +1322,23 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Delete" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::DeleteRequest> for DeleteSvc<T> {
+                    impl<
+                        T: ShardService,
+                    > tonic::server::UnaryService<super::DeleteRequest>
+                    for DeleteSvc<T> {
                         type Response = super::DeleteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::delete(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1253,16 +1367,21 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: ShardService> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1291,16 +1410,23 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Report" => {
                     #[allow(non_camel_case_types)]
                     struct ReportSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::ReportRequest> for ReportSvc<T> {
+                    impl<
+                        T: ShardService,
+                    > tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
                         type Response = super::ReportResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReportRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::report(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::report(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1329,16 +1455,21 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Pin" => {
                     #[allow(non_camel_case_types)]
                     struct PinSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::PinRequest> for PinSvc<T> {
+                    impl<T: ShardService> tonic::server::UnaryService<super::PinRequest>
+                    for PinSvc<T> {
                         type Response = super::PinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::pin(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::pin(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1367,16 +1498,23 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::DescribeRequest> for DescribeSvc<T> {
+                    impl<
+                        T: ShardService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
                         type Response = super::DescribeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::describe(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::describe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1405,16 +1543,21 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::UnaryService<super::ListRequest> for ListSvc<T> {
+                    impl<T: ShardService> tonic::server::UnaryService<super::ListRequest>
+                    for ListSvc<T> {
                         type Response = super::ListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::list(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1443,18 +1586,24 @@ pub mod shard_service_server {
                 "/quorate.shard.v1.ShardService/Watch" => {
                     #[allow(non_camel_case_types)]
                     struct WatchSvc<T: ShardService>(pub Arc<T>);
-                    impl<T: ShardService> tonic::server::ServerStreamingService<super::WatchRequest> for WatchSvc<T> {
+                    impl<
+                        T: ShardService,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
                         type Response = super::WatchResponse;
                         type ResponseStream = T::WatchStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WatchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as ShardService>::watch(&inner, request).await };
+                            let fut = async move {
+                                <T as ShardService>::watch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1480,16 +1629,25 @@ pub mod shard_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

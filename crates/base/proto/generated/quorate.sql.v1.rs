@@ -771,10 +771,10 @@ pub mod sql_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Runs SQL statements. docs/reference/sql.md describes the language.
     #[derive(Debug, Clone)]
     pub struct SqlServiceClient<T> {
@@ -814,13 +814,14 @@ pub mod sql_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SqlServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -865,27 +866,43 @@ pub mod sql_service_client {
             tonic::Response<tonic::codec::Streaming<super::ExecuteResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.sql.v1.SqlService/Execute");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.sql.v1.SqlService/Execute",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.sql.v1.SqlService", "Execute"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.sql.v1.SqlService", "Execute"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Lists sources, views and persistent queries with their columns, ordered by name.
         pub async fn list_definitions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDefinitionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDefinitionsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListDefinitionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.sql.v1.SqlService/ListDefinitions");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.sql.v1.SqlService/ListDefinitions",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.sql.v1.SqlService", "ListDefinitions"));
@@ -895,14 +912,22 @@ pub mod sql_service_client {
         pub async fn list_queries(
             &mut self,
             request: impl tonic::IntoRequest<super::ListQueriesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListQueriesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueriesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/quorate.sql.v1.SqlService/ListQueries");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.sql.v1.SqlService/ListQueries",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.sql.v1.SqlService", "ListQueries"));
@@ -913,14 +938,25 @@ pub mod sql_service_client {
         pub async fn get_rows(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRowsRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetRowsResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::GetRowsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.sql.v1.SqlService/GetRows");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.sql.v1.SqlService/GetRows",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.sql.v1.SqlService", "GetRows"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.sql.v1.SqlService", "GetRows"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -932,7 +968,7 @@ pub mod sql_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SqlServiceServer.
@@ -941,7 +977,8 @@ pub mod sql_service_server {
         /// Server streaming response type for the Execute method.
         type ExecuteStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecuteResponse, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Runs one statement. One with a result sends a header first, then rows, late events and
         /// progress; any other sends one message. INVALID_ARGUMENT with line and column if the statement
@@ -954,12 +991,18 @@ pub mod sql_service_server {
         async fn list_definitions(
             &self,
             request: tonic::Request<super::ListDefinitionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListDefinitionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListDefinitionsResponse>,
+            tonic::Status,
+        >;
         /// Lists the status of persistent queries, ordered by name.
         async fn list_queries(
             &self,
             request: tonic::Request<super::ListQueriesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListQueriesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueriesResponse>,
+            tonic::Status,
+        >;
         /// Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
         /// with the view's lag if it does not include `min_position` before the deadline.
         async fn get_rows(
@@ -989,7 +1032,10 @@ pub mod sql_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1044,18 +1090,24 @@ pub mod sql_service_server {
                 "/quorate.sql.v1.SqlService/Execute" => {
                     #[allow(non_camel_case_types)]
                     struct ExecuteSvc<T: SqlService>(pub Arc<T>);
-                    impl<T: SqlService> tonic::server::ServerStreamingService<super::ExecuteRequest> for ExecuteSvc<T> {
+                    impl<
+                        T: SqlService,
+                    > tonic::server::ServerStreamingService<super::ExecuteRequest>
+                    for ExecuteSvc<T> {
                         type Response = super::ExecuteResponse;
                         type ResponseStream = T::ExecuteStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ExecuteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as SqlService>::execute(&inner, request).await };
+                            let fut = async move {
+                                <T as SqlService>::execute(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1084,11 +1136,15 @@ pub mod sql_service_server {
                 "/quorate.sql.v1.SqlService/ListDefinitions" => {
                     #[allow(non_camel_case_types)]
                     struct ListDefinitionsSvc<T: SqlService>(pub Arc<T>);
-                    impl<T: SqlService> tonic::server::UnaryService<super::ListDefinitionsRequest>
-                        for ListDefinitionsSvc<T>
-                    {
+                    impl<
+                        T: SqlService,
+                    > tonic::server::UnaryService<super::ListDefinitionsRequest>
+                    for ListDefinitionsSvc<T> {
                         type Response = super::ListDefinitionsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListDefinitionsRequest>,
@@ -1125,9 +1181,15 @@ pub mod sql_service_server {
                 "/quorate.sql.v1.SqlService/ListQueries" => {
                     #[allow(non_camel_case_types)]
                     struct ListQueriesSvc<T: SqlService>(pub Arc<T>);
-                    impl<T: SqlService> tonic::server::UnaryService<super::ListQueriesRequest> for ListQueriesSvc<T> {
+                    impl<
+                        T: SqlService,
+                    > tonic::server::UnaryService<super::ListQueriesRequest>
+                    for ListQueriesSvc<T> {
                         type Response = super::ListQueriesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListQueriesRequest>,
@@ -1164,16 +1226,23 @@ pub mod sql_service_server {
                 "/quorate.sql.v1.SqlService/GetRows" => {
                     #[allow(non_camel_case_types)]
                     struct GetRowsSvc<T: SqlService>(pub Arc<T>);
-                    impl<T: SqlService> tonic::server::UnaryService<super::GetRowsRequest> for GetRowsSvc<T> {
+                    impl<
+                        T: SqlService,
+                    > tonic::server::UnaryService<super::GetRowsRequest>
+                    for GetRowsSvc<T> {
                         type Response = super::GetRowsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRowsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as SqlService>::get_rows(&inner, request).await };
+                            let fut = async move {
+                                <T as SqlService>::get_rows(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1199,16 +1268,25 @@ pub mod sql_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -4,11 +4,14 @@
 pub struct WriteRequest {
     /// The comparisons, and in `success` the operations. It has no `failure` and no request id.
     #[prost(message, optional, boxed, tag = "1")]
-    pub keys: ::core::option::Option<::prost::alloc::boxed::Box<super::super::kv::v1::TxnRequest>>,
+    pub keys: ::core::option::Option<
+        ::prost::alloc::boxed::Box<super::super::kv::v1::TxnRequest>,
+    >,
     /// The events, without a request id. At least one of the two fields is set.
     #[prost(message, optional, boxed, tag = "2")]
-    pub events:
-        ::core::option::Option<::prost::alloc::boxed::Box<super::super::event::v1::AppendRequest>>,
+    pub events: ::core::option::Option<
+        ::prost::alloc::boxed::Box<super::super::event::v1::AppendRequest>,
+    >,
     /// Makes retries safe; as in kv.v1.PutRequest.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
@@ -144,11 +147,14 @@ pub struct CommitRequest {
     /// Keys to compare and write in the entry that decides it; as in WriteRequest, but it returns no
     /// values, so it has no ranges and no `prev_kv`.
     #[prost(message, optional, boxed, tag = "3")]
-    pub keys: ::core::option::Option<::prost::alloc::boxed::Box<super::super::kv::v1::TxnRequest>>,
+    pub keys: ::core::option::Option<
+        ::prost::alloc::boxed::Box<super::super::kv::v1::TxnRequest>,
+    >,
     /// Events to append in that entry; as in WriteRequest.
     #[prost(message, optional, boxed, tag = "4")]
-    pub events:
-        ::core::option::Option<::prost::alloc::boxed::Box<super::super::event::v1::AppendRequest>>,
+    pub events: ::core::option::Option<
+        ::prost::alloc::boxed::Box<super::super::event::v1::AppendRequest>,
+    >,
 }
 impl ::prost::Name for CommitRequest {
     const NAME: &'static str = "CommitRequest";
@@ -787,10 +793,10 @@ pub mod transaction_service_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Decides transactions whose branches a client has prepared in databases, which are called resources.
     /// Nodes never connect to a resource: the client, or a resolver after its crash, carries out the decision.
     ///
@@ -839,13 +845,14 @@ pub mod transaction_service_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             TransactionServiceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -886,16 +893,23 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::WriteRequest>,
         ) -> std::result::Result<tonic::Response<super::WriteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Write",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Write"));
+                .insert(
+                    GrpcMethod::new("quorate.transaction.v1.TransactionService", "Write"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Commits a transaction unless it is decided, and returns its state. A failed comparison, a refused
@@ -905,16 +919,26 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
         ) -> std::result::Result<tonic::Response<super::CommitResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Commit",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Commit"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "Commit",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Aborts a transaction unless it is decided, and returns its state: COMMITTED if it is too late.
@@ -923,16 +947,23 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRequest>,
         ) -> std::result::Result<tonic::Response<super::AbortResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Abort",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Abort"));
+                .insert(
+                    GrpcMethod::new("quorate.transaction.v1.TransactionService", "Abort"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Says what to do with branches that are prepared in a resource. The read is linearizable.
@@ -941,17 +972,30 @@ pub mod transaction_service_client {
         pub async fn resolve(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Resolve",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Resolve"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "Resolve",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Records that branches of committed transactions are no longer prepared. A decision is kept until
@@ -960,16 +1004,26 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::FinishRequest>,
         ) -> std::result::Result<tonic::Response<super::FinishResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Finish",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Finish"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "Finish",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Records that a resolver has scanned a resource, and which branches it had to leave prepared.
@@ -977,16 +1031,26 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Report",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Report"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "Report",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lists the branches in doubt: those of committed transactions that are not finished, and those that
@@ -995,16 +1059,23 @@ pub mod transaction_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "List"));
+                .insert(
+                    GrpcMethod::new("quorate.transaction.v1.TransactionService", "List"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Describes a transaction. Its user and administrators see all of it, other users the branches in
@@ -1012,17 +1083,30 @@ pub mod transaction_service_client {
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/Describe",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.transaction.v1.TransactionService", "Describe"));
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "Describe",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Binds a resource's name to the id that is stored in its database. Nothing changes if it is bound
@@ -1030,20 +1114,30 @@ pub mod transaction_service_client {
         pub async fn register_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RegisterResourceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterResourceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/RegisterResource",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.transaction.v1.TransactionService",
-                "RegisterResource",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "RegisterResource",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Deletes the registration of a resource. NOT_FOUND if there is none; FAILED_PRECONDITION if it has
@@ -1051,40 +1145,60 @@ pub mod transaction_service_client {
         pub async fn delete_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteResourceResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteResourceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/DeleteResource",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.transaction.v1.TransactionService",
-                "DeleteResource",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "DeleteResource",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Lists the resources.
         pub async fn list_resources(
             &mut self,
             request: impl tonic::IntoRequest<super::ListResourcesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListResourcesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ListResourcesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.transaction.v1.TransactionService/ListResources",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "quorate.transaction.v1.TransactionService",
-                "ListResources",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.transaction.v1.TransactionService",
+                        "ListResources",
+                    ),
+                );
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1096,7 +1210,7 @@ pub mod transaction_service_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TransactionServiceServer.
@@ -1150,24 +1264,36 @@ pub mod transaction_service_server {
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
         /// Binds a resource's name to the id that is stored in its database. Nothing changes if it is bound
         /// to this id; FAILED_PRECONDITION if it is bound to another one.
         async fn register_resource(
             &self,
             request: tonic::Request<super::RegisterResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RegisterResourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterResourceResponse>,
+            tonic::Status,
+        >;
         /// Deletes the registration of a resource. NOT_FOUND if there is none; FAILED_PRECONDITION if it has
         /// unfinished branches, unless `force` is set.
         async fn delete_resource(
             &self,
             request: tonic::Request<super::DeleteResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteResourceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteResourceResponse>,
+            tonic::Status,
+        >;
         /// Lists the resources.
         async fn list_resources(
             &self,
             request: tonic::Request<super::ListResourcesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListResourcesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ListResourcesResponse>,
+            tonic::Status,
+        >;
     }
     /// Decides transactions whose branches a client has prepared in databases, which are called resources.
     /// Nodes never connect to a resource: the client, or a resolver after its crash, carries out the decision.
@@ -1200,7 +1326,10 @@ pub mod transaction_service_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1255,9 +1384,14 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Write" => {
                     #[allow(non_camel_case_types)]
                     struct WriteSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::WriteRequest> for WriteSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::WriteRequest> for WriteSvc<T> {
                         type Response = super::WriteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::WriteRequest>,
@@ -1294,9 +1428,15 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Commit" => {
                     #[allow(non_camel_case_types)]
                     struct CommitSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::CommitRequest> for CommitSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::CommitRequest>
+                    for CommitSvc<T> {
                         type Response = super::CommitResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CommitRequest>,
@@ -1333,9 +1473,14 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Abort" => {
                     #[allow(non_camel_case_types)]
                     struct AbortSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::AbortRequest> for AbortSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::AbortRequest> for AbortSvc<T> {
                         type Response = super::AbortResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AbortRequest>,
@@ -1372,9 +1517,15 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Resolve" => {
                     #[allow(non_camel_case_types)]
                     struct ResolveSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::ResolveRequest> for ResolveSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ResolveRequest>
+                    for ResolveSvc<T> {
                         type Response = super::ResolveResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResolveRequest>,
@@ -1411,9 +1562,15 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Finish" => {
                     #[allow(non_camel_case_types)]
                     struct FinishSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::FinishRequest> for FinishSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::FinishRequest>
+                    for FinishSvc<T> {
                         type Response = super::FinishResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FinishRequest>,
@@ -1450,9 +1607,15 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Report" => {
                     #[allow(non_camel_case_types)]
                     struct ReportSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::ReportRequest> for ReportSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
                         type Response = super::ReportResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReportRequest>,
@@ -1489,9 +1652,14 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::ListRequest> for ListSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ListRequest> for ListSvc<T> {
                         type Response = super::ListResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListRequest>,
@@ -1528,9 +1696,15 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService> tonic::server::UnaryService<super::DescribeRequest> for DescribeSvc<T> {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
                         type Response = super::DescribeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeRequest>,
@@ -1567,19 +1741,26 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/RegisterResource" => {
                     #[allow(non_camel_case_types)]
                     struct RegisterResourceSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService>
-                        tonic::server::UnaryService<super::RegisterResourceRequest>
-                        for RegisterResourceSvc<T>
-                    {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::RegisterResourceRequest>
+                    for RegisterResourceSvc<T> {
                         type Response = super::RegisterResourceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RegisterResourceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as TransactionService>::register_resource(&inner, request).await
+                                <T as TransactionService>::register_resource(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1609,19 +1790,23 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/DeleteResource" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteResourceSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService>
-                        tonic::server::UnaryService<super::DeleteResourceRequest>
-                        for DeleteResourceSvc<T>
-                    {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::DeleteResourceRequest>
+                    for DeleteResourceSvc<T> {
                         type Response = super::DeleteResourceResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteResourceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as TransactionService>::delete_resource(&inner, request).await
+                                <T as TransactionService>::delete_resource(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1651,19 +1836,23 @@ pub mod transaction_service_server {
                 "/quorate.transaction.v1.TransactionService/ListResources" => {
                     #[allow(non_camel_case_types)]
                     struct ListResourcesSvc<T: TransactionService>(pub Arc<T>);
-                    impl<T: TransactionService>
-                        tonic::server::UnaryService<super::ListResourcesRequest>
-                        for ListResourcesSvc<T>
-                    {
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ListResourcesRequest>
+                    for ListResourcesSvc<T> {
                         type Response = super::ListResourcesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListResourcesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as TransactionService>::list_resources(&inner, request).await
+                                <T as TransactionService>::list_resources(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -1690,16 +1879,25 @@ pub mod transaction_service_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
