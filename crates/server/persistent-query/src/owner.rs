@@ -285,8 +285,8 @@ fn other_semantics(query: &Assignment, stored: u32) -> String {
         )
     } else {
         format!(
-            "SHOW CREATE QUERY `{name}`, run DROP QUERY `{name}`, and run the statement again; the \
-             new query appends the results of all retained input, so consider another output stream"
+            "SHOW CREATE QUERY `{name}`, run DROP QUERY `{name}`, and run the statement again with \
+             a new output stream, because the new query does not retract the old one's results"
         )
     };
     format!(

@@ -116,6 +116,9 @@ pub(crate) async fn open(
                 "a cluster is running at {member}: stop it and restore again, or remove --restore"
             )));
         }
+        Some((member, response)) if response.supported_level < FIRST_LEVEL => {
+            return Err(Error::Refused(obsolete_cluster(&member)));
+        }
         // A disk with an id is discarded only if the cluster has another one in its place.
         Some((member, response)) if response.reserved_id != 0 && (response.taken || !has_id) => {
             if has_id {
@@ -143,6 +146,11 @@ pub(crate) async fn open(
         _ => Bootstrap::Join,
     };
     Ok(DataDir::open(&path, config.id, bootstrap)?)
+}
+
+/// Why this node cannot enter the cluster of a member of an earlier release.
+fn obsolete_cluster(member: &str) -> String {
+    format!("{member} is in a cluster of release 0.1 or 0.2: {UPGRADE_STEPS}")
 }
 
 /// The address and answer of a member that has reserved an id for this node, or else of one that
@@ -244,9 +252,7 @@ async fn request_join(
     let joined = match peer.check_founder(CheckFounderRequest::default()).await {
         // Its cluster would add this node as a member, and could then never talk to it.
         Ok(response) if response.get_ref().supported_level < FIRST_LEVEL => {
-            let message =
-                format!("{address} is in a cluster of release 0.1 or 0.2: {UPGRADE_STEPS}");
-            return Ok(JoinReply::Refused(message));
+            return Ok(JoinReply::Refused(obsolete_cluster(address)));
         }
         Ok(_) => peer.join(request.clone()).await,
         Err(status) => Err(status),

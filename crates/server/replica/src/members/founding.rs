@@ -17,12 +17,8 @@ pub enum MembersError {
     /// A new cluster without founding members.
     #[error("--initial-cluster is missing: name the members that found the cluster")]
     Unfounded,
-    /// The directory was written by a development version.
-    #[error(
-        "the data directory names no members: a development version wrote it, which kept them on the \
-         command line only; with that version, save a backup by `quorate cluster snapshot save`, and \
-         found a new cluster from it (docs/operations/recovery.md)"
-    )]
+    /// The directory has data, but neither its log nor its state has the voters.
+    #[error("the data directory names no members: see docs/operations/recovery.md")]
     Unknown,
 }
 

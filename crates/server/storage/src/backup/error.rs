@@ -64,7 +64,7 @@ pub enum BackupError {
         version: u32,
     },
     /// The backup is intact, but only release 0.2 can restore it.
-    #[error("{} is a backup of feature level 1: restore it and {UPGRADE_STEPS}", path.display())]
+    #[error("{} is a backup of feature level 1: restore it into a new directory and {UPGRADE_STEPS}", path.display())]
     Obsolete {
         /// The file.
         path: PathBuf,
