@@ -9,8 +9,8 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::log_time::repair_log_time;
 use crate::{
-    Adapter, Addresses, Error, Server, ValidConfig, admin, auth,
-    certificates::Certificates,
+    Adapter, Addresses, Error, Server, ValidConfig, admin,
+    auth::{self, Certificates},
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
     join::{self, advertised, join},

@@ -6,7 +6,6 @@
 mod admin;
 mod assemble;
 mod auth;
-mod certificates;
 mod descriptors;
 mod discovery;
 mod drain;
@@ -24,7 +23,6 @@ mod reload;
 mod run;
 mod server;
 mod settings;
-mod signals;
 mod start;
 mod supervisor;
 pub mod telemetry;

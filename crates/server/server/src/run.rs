@@ -1,14 +1,16 @@
 //! Runs a node as a process: `quorate node` from start to exit.
 
+mod signals;
+
 use std::{future::Future, pin::Pin};
 
+use self::signals::{Request, Signals, Stop};
 use crate::{
-    Error, Scope, Sources, auth,
-    certificates::Certificates,
+    Error, Scope, Sources,
+    auth::{self, Certificates},
     descriptors, join, log_time,
     reload::Reloader,
     settings::memory,
-    signals::{Request, Signals, Stop},
     start, supervisor, telemetry,
 };
 use quorate_storage::{self as storage, DataDir};

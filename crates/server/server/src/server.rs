@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    Addresses, Error, certificates::Certificates, health::NodeHealth, queries::PersistentQueries,
+    Addresses, Error, auth::Certificates, health::NodeHealth, queries::PersistentQueries,
     registration::Registration,
 };
 use quorate_api::Api;

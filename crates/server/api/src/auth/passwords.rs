@@ -192,7 +192,7 @@ mod tests {
         }
         assert_eq!(attempt("10.0.0.1", "fourth", "guess").await, None);
         assert_eq!(attempt("10.0.0.2", "ada", "right").await, Some(true));
-        tokio::time::advance(GUESSES[0].1).await;
+        tokio::time::advance(GUESSES[0].cost).await;
         assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
     }
 }

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    Error, ValidConfig, admin, certificates::Certificates, join, listeners,
+    Error, ValidConfig, admin, auth::Certificates, join, listeners,
     start::succession::count_repair, supervisor,
 };
 use quorate_health::{Health, Options, Outcome, Thresholds};

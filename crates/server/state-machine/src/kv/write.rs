@@ -118,7 +118,7 @@ pub(crate) fn put(
 
     let value = new_value(request, previous.as_ref());
     let revision = buffer.write_bound(Keyspace::User, &request.key, value, binding)?.value();
-    panic_if_planted(buffer, &request.key);
+    trigger_planted_panic(buffer, &request.key);
     lease::check_size(buffer, binding)?;
     Ok(PutResponse { revision, prev_kv: if returns_previous { previous } else { None } })
 }
@@ -166,7 +166,7 @@ fn new_value(request: &PutRequest, previous: Option<&KeyValue>) -> Bytes {
 }
 
 /// Panics if a test has planted a panic in the put of this key.
-fn panic_if_planted(buffer: &WriteBuffer<'_>, key: &[u8]) {
+fn trigger_planted_panic(buffer: &WriteBuffer<'_>, key: &[u8]) {
     if let Some(PlantedPanic::Put(fatal)) = &buffer.config.planted_panic {
         assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);
     }

@@ -252,9 +252,9 @@ impl Data {
     fn crash(&mut self, rng: &mut Rng) {
         // In half of the crashes, all unsynced data is lost or all of it is kept. Independent
         // decisions for each sector would almost never do that.
-        let common_fate = match rng.below(4) {
-            0 => Some(SectorFate::Old),
-            1 => Some(SectorFate::New),
+        let common_outcome = match rng.below(4) {
+            0 => Some(SectorOutcome::Old),
+            1 => Some(SectorOutcome::New),
             _ => None,
         };
         if self.now.len() != self.durable.len() && rng.below(2) == 0 {
@@ -265,13 +265,13 @@ impl Data {
         for sector in std::mem::take(&mut self.dirty) {
             let range = sector_range(sector, after.len());
             let in_place = sector == 0 && after[range.clone()].iter().any(|&byte| byte != 0);
-            let own_fate =
-                if in_place { SectorFate::draw_atomic(rng) } else { SectorFate::draw(rng) };
-            match common_fate.unwrap_or(own_fate) {
-                SectorFate::Old => {}
-                SectorFate::New => after[range.clone()].copy_from_slice(&self.now[range]),
-                SectorFate::Zeroed => after[range].fill(0),
-                SectorFate::Garbage => after[range].fill_with(|| rng.next_u64() as u8),
+            let own_outcome =
+                if in_place { SectorOutcome::draw_atomic(rng) } else { SectorOutcome::draw(rng) };
+            match common_outcome.unwrap_or(own_outcome) {
+                SectorOutcome::Old => {}
+                SectorOutcome::New => after[range.clone()].copy_from_slice(&self.now[range]),
+                SectorOutcome::Zeroed => after[range].fill(0),
+                SectorOutcome::Garbage => after[range].fill_with(|| rng.next_u64() as u8),
             }
         }
         self.now.clone_from(&after);
@@ -281,14 +281,14 @@ impl Data {
 
 /// The content of an unsynced sector after a crash.
 #[derive(Clone, Copy)]
-enum SectorFate {
+enum SectorOutcome {
     Old,
     New,
     Zeroed,
     Garbage,
 }
 
-impl SectorFate {
+impl SectorOutcome {
     fn draw(rng: &mut Rng) -> Self {
         match rng.below(8) {
             0..4 => Self::New,
