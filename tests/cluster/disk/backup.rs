@@ -229,10 +229,7 @@ async fn founding_nodes_with_different_files_refuse_each_other() {
     assert!(words.contains("the same --restore file"), "{words}");
     let other = [&flags(&first)[..], &["--restore-lock-wait", "5s"]].concat();
     let words = refused(&old, 3, &data(6), &other).await;
-    assert!(
-        words.contains("the same feature_level_max, restore_lock_wait and restore_revision_min"),
-        "{words}"
-    );
+    assert!(words.contains("the same restore_lock_wait and restore_revision_min"), "{words}");
     // A node that starts empty is rejected too.
     let words = refused(&old, 3, &data(4), &["--bootstrap"]).await;
     assert!(words.contains("node 3 was not"), "{words}");

@@ -49,6 +49,7 @@ use quorate_raft::{
     VoteRequest, VoteResponse,
 };
 use quorate_replica::{Directory, NoSpace, Peer, SnapshotOffer, SnapshotSize, Transport as _};
+use quorate_state_machine::FEATURE_LEVEL;
 use quorate_storage::{Bootstrap, DataDir};
 use quorate_types::{ClusterId, Duration, Incarnation, LogIndex, LogTime, NodeId, Term};
 
@@ -138,7 +139,13 @@ impl Inbox for Recorder {
     fn status(&self) -> NodeStatus {
         let installed = self.snapshots.lock().unwrap();
         let applied_index = installed.last().map_or(0, |(offer, _)| offer.index.value());
-        NodeStatus { node_id: 99, term: TERM.value(), applied_index, ..Default::default() }
+        NodeStatus {
+            node_id: 99,
+            term: TERM.value(),
+            applied_index,
+            supported_feature_level: FEATURE_LEVEL,
+            ..Default::default()
+        }
     }
 }
 

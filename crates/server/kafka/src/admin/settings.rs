@@ -354,7 +354,15 @@ mod tests {
     #[test]
     fn retention_is_suspended_while_a_topic_is_only_compacted() {
         let info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], MAJORITY).unwrap());
-        assert_eq!(info.limits, StreamLimits { compact: Some(true), ..StreamLimits::default() });
+        // Zero also lifts the limits that the topic would inherit.
+        let unlimited = StreamLimits {
+            max_age: span(0),
+            max_count: Some(0),
+            max_bytes: Some(0),
+            compact: Some(true),
+            ..StreamLimits::default()
+        };
+        assert_eq!(info.limits, unlimited);
         let (limits, _) = Settings::alter(&info, &[(POLICY, DELETE, None)], MAJORITY).unwrap();
         assert_eq!((limits.max_age, limits.compact), (span(1_500), Some(false)));
     }

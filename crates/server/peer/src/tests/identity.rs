@@ -1,6 +1,8 @@
 //! Tests that only members have an effect, and that a node learns when it is none.
 
 use super::*;
+use quorate_proto::raft::v1::FeatureLevels;
+use quorate_state_machine::UPGRADE_STEPS;
 
 #[tokio::test]
 async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
@@ -109,7 +111,25 @@ async fn a_handshake_that_went_astray_blames_neither_side() {
     let identity = Some(Identity { to_node: 3, ..identity_of_two() });
     let request = HandshakeRequest { identity, ..Default::default() };
     assert_eq!(client.handshake(request).await.unwrap_err().code(), Code::NotFound);
-    let request = HandshakeRequest { identity: Some(identity_of_two()), ..Default::default() };
-    let response = client.handshake(request).await.unwrap().into_inner();
+    let response = client.handshake(handshake_of_two(FEATURE_LEVEL)).await.unwrap().into_inner();
     assert_eq!(response.client_address, "client-of-1:1");
+}
+
+#[tokio::test]
+async fn a_member_of_an_old_release_is_refused_with_the_steps_to_take() {
+    let (one, _two) = pair().await;
+    let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
+    for level in [0, 1, 2] {
+        let status = client.handshake(handshake_of_two(level)).await.unwrap_err();
+        assert!(status.message().contains(UPGRADE_STEPS), "{status}");
+    }
+}
+
+fn handshake_of_two(level: u32) -> HandshakeRequest {
+    let levels = FeatureLevels { supported: level, allowed: level };
+    HandshakeRequest {
+        identity: Some(identity_of_two()),
+        levels: Some(levels),
+        ..Default::default()
+    }
 }

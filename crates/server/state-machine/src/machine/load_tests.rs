@@ -90,9 +90,13 @@ fn a_command_over_large_keys_is_refused_after_its_budget() {
         ("deleted values", txn([Request::DeleteRange(delete)])),
     ];
     for (case, request) in cases {
+        // The range that exceeds the budget is tried once more, as an outline.
+        let has_range =
+            request.success.iter().any(|op| matches!(op.request, Some(Request::Range(_))));
+        let attempts = if has_range { 2 } else { 1 };
         let (refusal, bytes) = reading(&mut h, |h, _| h.refused(Op::Txn(request)));
         assert_eq!(refusal.reason(), Reason::TooLarge, "{case}");
-        assert!(bytes <= COMMAND_READ_BYTES_MAX, "{case}: {bytes} bytes");
+        assert!(bytes <= attempts * COMMAND_READ_BYTES_MAX, "{case}: {bytes} bytes");
     }
 }
 

@@ -98,11 +98,11 @@ fn a_damaged_or_newer_identity_is_refused() {
     let error = refusal(directory.path(), NodeId::new(2), Bootstrap::No);
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     let newer =
-        text[..text.rfind("checksum").expect("sealed")].replace("format = 9", "format = 10");
+        text[..text.rfind("checksum").expect("sealed")].replace("format = 10", "format = 11");
     let checksum = crc32c::crc32c(newer.as_bytes());
     fs::write(&path, format!("{newer}checksum = \"{checksum:08x}\"\n")).expect("writes");
     let error = refusal(directory.path(), ONE, Bootstrap::No);
-    assert!(matches!(error, Error::UnknownVersion { version: 10, .. }), "{error}");
+    assert!(matches!(error, Error::UnknownVersion { version: 11, .. }), "{error}");
 }
 
 #[test]
