@@ -64,6 +64,8 @@ pub(super) struct Writes {
 pub struct EarlierWrites {
     /// In the order of their keys.
     all: Arc<Writes>,
+    /// The revision before the transaction.
+    before: u64,
     /// The transaction's revision.
     revision: u64,
     /// The operation's position.
@@ -72,10 +74,10 @@ pub struct EarlierWrites {
 
 impl EarlierWrites {
     /// Starts at the first operation, which sees none of the writes.
-    pub(super) fn new(mut all: Writes, revision: u64) -> Self {
+    pub(super) fn new(mut all: Writes, before: u64, revision: u64) -> Self {
         all.puts.sort_unstable();
         all.deletions.sort_unstable_by(|(one, _), (other, _)| one.start.cmp(&other.start));
-        Self { all: Arc::new(all), revision, position: 0 }
+        Self { all: Arc::new(all), before, revision, position: 0 }
     }
 
     /// Moves to the next operation.
@@ -105,8 +107,10 @@ impl EarlierWrites {
             let missing = || StoreError::Corrupt(format!("revision {} lacks a put", self.revision));
             Ok::<_, Error>(version.ok_or_else(missing)?)
         };
+        // Revision 0 has no keys, but a request for it would read the newest revision.
+        let older_keys = if self.before == 0 { &empty_range() } else { request };
         let mut continues = true;
-        scan(view, request, |reader, found| {
+        scan(view, older_keys, |reader, found| {
             let key = found.key();
             let mut is_replaced = false;
             while continues && let Some(put) = puts.next_if(|put| *put <= key) {

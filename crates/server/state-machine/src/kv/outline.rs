@@ -135,7 +135,7 @@ impl Outlined for TxnRequest {
         let Some(outline::Response::Txn(done)) = &outline.response else { return Err(mismatch()) };
         let mut writes = Writes::default();
         add_writes(self, done, &mut 0, &mut writes);
-        let writes = Some(EarlierWrites::new(writes, done.revision));
+        let writes = Some(EarlierWrites::new(writes, outline.revision_before, done.revision));
         let mut done = done.clone();
         Reader { range, before: outline.revision_before, writes }.txn(self, &mut done)?;
         Ok(done)

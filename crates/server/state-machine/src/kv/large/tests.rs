@@ -299,3 +299,15 @@ fn a_large_write_stops_reading_values_once_its_result_is_too_large() {
         assert!(h.store.read().bytes - before < 30 << 20);
     }
 }
+
+#[test]
+fn the_outline_of_the_first_write_has_no_previous_keys() {
+    let mut h = Harness::with(MachineConfig { outline_above: 0, ..Default::default() });
+    let put = PutRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    let op = txn(vec![], [Request::Put(put), Request::Range(range("a", "b", 0))]);
+    let Some(Answer::Outline(outline)) = h.outcome(op.clone()).result else {
+        panic!("the outcome is no outline")
+    };
+    let completed = h.view().complete(&op, &outline).unwrap();
+    assert_eq!(Some(completed), Harness::new().outcome(op).result);
+}
