@@ -83,7 +83,6 @@ fn a_command_over_large_keys_is_refused_after_its_budget() {
     let cases = [
         ("ranges of old keys", txn(vec![keys_at(range("k", "l", past)); 128])),
         ("single old keys", txn(vec![keys_at(range("k000", "", past)); 128])),
-        ("single values", txn(vec![Request::Range(range("k000", "", 0)); 128])),
         ("compared keys", TxnRequest { compare: vec![compare(key(0), ""); 128], ..txn([]) }),
         ("compared ranges", TxnRequest { compare: vec![compare(key(0), "l"); 128], ..txn([]) }),
         ("replaced values", txn((0..16).map(key).map(replace))),
@@ -98,6 +97,12 @@ fn a_command_over_large_keys_is_refused_after_its_budget() {
         assert_eq!(refusal.reason(), Reason::TooLarge, "{case}");
         assert!(bytes <= attempts * COMMAND_READ_BYTES_MAX, "{case}: {bytes} bytes");
     }
+
+    // Current keys can be counted without their values, so this command succeeds as an outline.
+    let single_values = txn(vec![Request::Range(range("k000", "", 0)); 128]);
+    let (outcome, bytes) = reading(&mut h, |h, _| h.outcome(Op::Txn(single_values)));
+    assert!(crate::is_outline(&outcome));
+    assert!(bytes <= COMMAND_READ_BYTES_MAX, "single values: {bytes} bytes");
 }
 
 #[test]

@@ -98,8 +98,5 @@ fn a_directory_that_names_no_members_is_refused() {
     wal.append(&append).and_then(|()| wal.sync()).expect("memory takes it");
     drop(wal);
     let message = refusal(&files, &Head::default(), &[1, 2, 3]);
-    assert!(
-        message.contains("development version") && message.contains("snapshot save"),
-        "{message}"
-    );
+    assert!(message.contains("names no members"), "{message}");
 }
