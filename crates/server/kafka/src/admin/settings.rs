@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn retention_is_suspended_while_a_topic_is_only_compacted() {
-        let info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], MAJORITY).unwrap());
+        let mut info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], MAJORITY).unwrap());
         // Zero also lifts the limits that the topic would inherit.
         let unlimited = StreamLimits {
             max_age: span(0),
@@ -363,6 +363,8 @@ mod tests {
             ..StreamLimits::default()
         };
         assert_eq!(info.limits, unlimited);
+        // A stream reports a lifted limit as absent.
+        info.limits = StreamLimits { compact: Some(true), ..StreamLimits::default() };
         let (limits, _) = Settings::alter(&info, &[(POLICY, DELETE, None)], MAJORITY).unwrap();
         assert_eq!((limits.max_age, limits.compact), (span(1_500), Some(false)));
     }

@@ -184,8 +184,8 @@ fn the_rows_of_a_pending_deletion_of_long_keys_are_repaired() {
         .replace(107, Op::DeleteRange(DeleteRangeRequest { key, range_end, ..Default::default() }));
     group.persist_at(&[107, 110]);
     assert!(!group.member(1).machine.head().kv.deleting_from.is_zero());
-    // Only in its row is the key followed by its revision, 104. The list of segments has it too.
-    group.member(1).restart_damaged([mark(106) + "\0\0\0\0\0\0\0\x68"]);
+    // Only in its row is the key followed by its revision, 105. The list of segments has it too.
+    group.member(1).restart_damaged([mark(106) + "\0\0\0\0\0\0\0\x69"]);
     group.heals();
     assert_eq!(group.member(1).completed, ["rows"]);
 }
