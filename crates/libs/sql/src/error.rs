@@ -32,7 +32,31 @@ pub enum SqlErrorKind {
     UnknownColumn,
     /// An operator needs a time attribute, and was given none.
     NeedsTimeAttribute,
+    /// No source or view has the name, and the message proposes a similar one.
+    MisspeltRelation,
+    /// No source or view has the name or a similar one.
+    UnknownRelation {
+        /// The length of the list of other names that ends the message. A caller with a better
+        /// hint replaces that list.
+        list_bytes: u32,
+    },
+    /// The grammar does not allow the token.
+    UnexpectedToken(Expected),
     /// Any other mistake.
+    Other,
+}
+
+/// The first alternative that the grammar offers in place of an unexpected token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expected {
+    /// A name.
+    Name,
+    /// An opening parenthesis.
+    Parenthesis,
+    /// The keyword INSERT.
+    Insert,
+    /// Anything else.
     Other,
 }
 
@@ -49,6 +73,10 @@ impl SqlError {
 
     pub(crate) fn needs_time_attribute(span: Span, message: impl Into<String>) -> Self {
         Self { kind: SqlErrorKind::NeedsTimeAttribute, ..Self::at(span, message) }
+    }
+
+    pub(crate) fn unexpected(span: Span, expected: Expected, message: impl Into<String>) -> Self {
+        Self { kind: SqlErrorKind::UnexpectedToken(expected), ..Self::at(span, message) }
     }
 
     /// Supplies the position if there is none: `sqlparser` has no span for some nodes.

@@ -27,7 +27,7 @@ pub use bind::{Catalog, Statement, may_follow_time};
 pub use decimal::Decimal;
 pub use decode::Event;
 pub use engine::{Counts, Engine, Limits, Pushed, RunError, encode_key};
-pub use error::{SqlError, SqlErrorKind, suggest};
+pub use error::{Expected, SqlError, SqlErrorKind, suggest};
 pub use expr::{Argument, write_row};
 pub use flink::Untranslatable;
 pub use infer::{Inspector, Sample};

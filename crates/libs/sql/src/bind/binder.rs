@@ -8,7 +8,7 @@ use sqlparser::ast::{self, Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
 use super::pattern::recognize;
-use super::relation::{Budget, Name, Relation, unknown};
+use super::relation::{Budget, Name, Relation, unknown_relation};
 use super::scope::{Outer, Subplan};
 use super::select::{Nesting, Selected, limited, select};
 use super::{correlation, from, now, source};
@@ -183,9 +183,7 @@ impl<'a> Binder<'a> {
             }
             let names = self.with.iter().map(|(name, _)| name).chain(self.definitions.keys());
             let names = names.chain(self.views.into_iter().flat_map(BTreeMap::keys));
-            let missing = Some(name.value.as_str().into());
-            return unknown("source or view", name, names.map(String::as_str))
-                .map_err(|error| SqlError { missing, ..error });
+            return Err(unknown_relation(name, names.map(String::as_str).collect()));
         };
         let with = std::mem::take(&mut self.with);
         let rank = self.rank.take();

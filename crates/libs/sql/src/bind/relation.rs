@@ -238,26 +238,48 @@ pub(super) fn unknown<'a, T>(
     name: &Ident,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Result<T> {
-    const LISTED: usize = 8;
     if what == "column" && name.quote_style.is_none() && name.value.eq_ignore_ascii_case("ALL") {
         return fail(
             name.span,
             "GROUP BY ALL and ORDER BY ALL are not supported; list the columns",
         );
     }
-    let mut candidates: Vec<_> = candidates.into_iter().collect();
-    candidates.dedup();
+    let candidates: Vec<_> = candidates.into_iter().collect();
     let mut hint = suggest(&name.value, candidates.iter().copied());
     let metadata = if hint.is_empty() && what == "column" { metadata_hint(name) } else { None };
-    if hint.is_empty() && !candidates.is_empty() {
-        let more = if candidates.len() > LISTED { ", ..." } else { "" };
-        candidates.truncate(LISTED);
-        hint = format!("; expected one of `{}`{more}", candidates.join("`, `"));
+    if hint.is_empty() {
+        hint = list_candidates(candidates);
     }
     hint.extend(metadata);
     let message = format!("unknown {what} `{}`{hint}", name.value);
     let kind = if what == "column" { SqlErrorKind::UnknownColumn } else { SqlErrorKind::Other };
     Err(SqlError { kind, ..SqlError::at(name.span, message) })
+}
+
+/// The error for a source or view that is not among the candidates.
+pub(super) fn unknown_relation(name: &Ident, candidates: Vec<&str>) -> SqlError {
+    let mut hint = suggest(&name.value, candidates.iter().copied());
+    let kind = if hint.is_empty() {
+        hint = list_candidates(candidates);
+        SqlErrorKind::UnknownRelation { list_bytes: hint.len() as u32 }
+    } else {
+        SqlErrorKind::MisspeltRelation
+    };
+    let message = format!("unknown source or view `{}`{hint}", name.value);
+    let missing = Some(name.value.as_str().into());
+    SqlError { missing, kind, ..SqlError::at(name.span, message) }
+}
+
+/// The end of a message that lists the first few candidates; empty if there are none.
+fn list_candidates(mut candidates: Vec<&str>) -> String {
+    const LISTED: usize = 8;
+    if candidates.is_empty() {
+        return String::new();
+    }
+    candidates.dedup();
+    let more = if candidates.len() > LISTED { ", ..." } else { "" };
+    candidates.truncate(LISTED);
+    format!("; expected one of `{}`{more}", candidates.join("`, `"))
 }
 
 /// How to declare the metadata of events that a name seems to mean.

@@ -6,6 +6,7 @@ use quorate_dataflow::{Change, ChangeKind};
 use serde_json::value::RawValue;
 
 use super::connect::{Message, is_placeholder, members, unchanged};
+use super::progress::DecodeError;
 use super::{Decoder, Event};
 use crate::source::{Field, Format, Origin, Source};
 use crate::value::{Column, Row, Type, Value};
@@ -216,10 +217,10 @@ impl ChangeDecoder {
         let mut row = Row::new();
         match reader.decoder.decode(&Event { data: &json, ..*event }, &mut row) {
             Ok(()) => Ok(row),
-            Err(why) if data.schema.is_none() && self.format != Format::Changes => {
-                Err(advised(why))
+            Err(error) if data.schema.is_none() && self.format != Format::Changes => {
+                Err(advised(error))
             }
-            Err(why) => Err(why),
+            Err(error) => Err(error.message),
         }
     }
 
@@ -279,15 +280,14 @@ impl ChangeDecoder {
 }
 
 /// Adds the remedy to an error about a type that Debezium encodes in a way that only the schema explains.
-fn advised(why: String) -> String {
-    let advice = if why.contains(" DECIMAL(") {
-        "set decimal.handling.mode=string"
-    } else if why.contains(" TIMESTAMP(") {
-        "declare microseconds as BIGINT and use TO_TIMESTAMP_LTZ(t, 6)"
-    } else if why.ends_with(" DATE") || why.contains(" TIME(") {
-        "declare days and times of day as BIGINT"
-    } else {
-        return why;
+fn advised(error: DecodeError) -> String {
+    let advice = match error.refused_type {
+        Some(Type::Decimal(..)) => "set decimal.handling.mode=string",
+        Some(Type::Timestamp | Type::TimestampOf(_)) => {
+            "declare microseconds as BIGINT and use TO_TIMESTAMP_LTZ(t, 6)"
+        }
+        Some(Type::Date | Type::Time(_)) => "declare days and times of day as BIGINT",
+        _ => return error.message,
     };
-    format!("{why}; for Debezium's events without a schema, {advice}")
+    format!("{error}; for Debezium's events without a schema, {advice}")
 }

@@ -3,7 +3,7 @@
 //! Decoding is most of the work of a simple query. It takes one pass without an intermediate tree,
 //! and builds no values for columns that the query does not use.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 pub(crate) use self::changes::{ChangeDecoder, Changes};
 pub(crate) use self::connect::{Message, unavailable, unchanged_column};
 use self::plain::{Scalar, Scanner};
+use self::progress::{DecodeError, MAX_NESTED_VALUES, Progress};
 use crate::expr::{fit_integer, hex, json_text, map, parse_value, parse_whole};
 use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
@@ -23,12 +24,9 @@ use crate::value::{Column, Row, Type, Value};
 mod changes;
 mod connect;
 mod plain;
+mod progress;
 #[cfg(test)]
 mod tests;
-
-/// The most elements of arrays and fields of nested rows in one event. The event's size does not
-/// bound them, because `{}` has a NULL for every declared field.
-const MAX_NESTED_VALUES: usize = 1 << 19;
 
 /// Stands for a value that was checked but not built, until NOT NULL is checked too.
 const PRESENT: Value = Value::Bool(true);
@@ -108,12 +106,12 @@ impl Decoder {
     }
 
     /// Replaces the content of `row` by one value for each field.
-    pub(crate) fn decode(&self, event: &Event<'_>, row: &mut Row) -> Result<(), String> {
+    pub(crate) fn decode(&self, event: &Event<'_>, row: &mut Row) -> Result<(), DecodeError> {
         row.clear();
         row.resize_with(self.width, || Value::Null);
         if !event.data.is_empty() && !self.data.declared.is_empty() {
-            let text =
-                simdutf8::basic::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
+            let text = simdutf8::basic::from_utf8(event.data)
+                .map_err(|_| DecodeError::new("the data is not UTF-8"))?;
             // If the shortcut stops halfway, the fields that it has set are set again.
             if !self.plain || self.data.read_plain(text, row).is_none() {
                 let mut json = serde_json::Deserializer::from_str(text);
@@ -125,13 +123,15 @@ impl Decoder {
         }
         for (index, name, used) in &self.required {
             if matches!(row[*index], Value::Null) {
-                return Err(format!("field `{name}` is null or missing, but is declared NOT NULL"));
+                let message =
+                    format!("field `{name}` is null or missing, but is declared NOT NULL");
+                return Err(DecodeError::new(message));
             } else if !used {
                 row[*index] = Value::Null;
             }
         }
         for (index, field) in &self.metadata {
-            let value = metadata(event, field)?;
+            let value = metadata(event, field).map_err(DecodeError::new)?;
             if let Some(index) = *index {
                 row[index] = value;
             }
@@ -357,38 +357,6 @@ impl Shape {
     }
 }
 
-/// The state of decoding one event.
-#[derive(Default)]
-struct Progress {
-    nested_values: Cell<usize>,
-    /// After an error, the names of the fields that contain it.
-    path: RefCell<Vec<String>>,
-}
-
-impl Progress {
-    fn count<E: de::Error>(&self, values: usize) -> Result<(), E> {
-        self.nested_values.update(|count| count + values);
-        if self.nested_values.get() > MAX_NESTED_VALUES {
-            return Err(E::custom(format_args!("more than {MAX_NESTED_VALUES} nested values")));
-        }
-        Ok(())
-    }
-
-    #[cold]
-    fn explain(&self, error: &serde_json::Error) -> String {
-        let path = self.path.borrow().join(".");
-        if !error.is_data() {
-            format!("the data is not valid JSON: {error}")
-        } else if path.is_empty() {
-            "the data is not a JSON object".into()
-        } else {
-            let error = error.to_string();
-            let why = error.rsplit_once(" at line ").map_or(&*error, |(why, _)| why);
-            format!("field `{path}`: {why}")
-        }
-    }
-}
-
 /// Reads an object into a row.
 struct Object<'a> {
     members: &'a Members,
@@ -483,7 +451,7 @@ impl Slot<'_> {
                 let json: &RawValue = serde_json::from_str(&name).map_err(de::Error::custom)?;
                 slot.deserialize(json).map_err(de::Error::custom)?;
             } else {
-                slot.visit_str::<A::Error>(&name)?;
+                slot.visit_str::<A::Error>(&name).inspect_err(|_| progress.refuse(&keys.ty))?;
             }
             object.next_value_seed(Slot { shape: values, out: &mut value, progress })?;
             // Even if the map is not used, a key that is NULL is an error.
@@ -493,13 +461,9 @@ impl Slot<'_> {
         }
         self.set(map(entries).map_err(de::Error::custom)?)
     }
-}
-
-impl<'de> DeserializeSeed<'de> for Slot<'_> {
-    type Value = ();
 
     #[inline]
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+    fn read<'de, D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
         let is_whole = match self.shape.ty {
             Type::Int | Type::BigInt | Type::Timestamp | Type::Interval => true,
             Type::TinyInt | Type::SmallInt | Type::TimestampOf(_) => true,
@@ -516,6 +480,16 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
             None => self.set(Value::Null),
             Some(text) => self.visit_str(&text),
         }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Slot<'_> {
+    type Value = ();
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+        let Self { shape, progress, .. } = self;
+        self.read(json).inspect_err(|_| progress.refuse(&shape.ty))
     }
 }
 

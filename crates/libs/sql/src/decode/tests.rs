@@ -36,7 +36,7 @@ fn rewrite_event(fields: &[Field], event: &Event<'_>) -> Result<String, String> 
     let general = Decoder { plain: false, ..Decoder::new(fields, &vec![true; fields.len()]) };
     let mut expected = Row::new();
     assert_eq!(general.decode(event, &mut expected), unused);
-    unused?;
+    unused.map_err(|error| error.message)?;
     assert_eq!(row, expected);
     let columns: Vec<_> = fields.iter().map(|field| field.column.clone()).collect();
     let mut out = Vec::new();

@@ -85,7 +85,7 @@ impl Scan {
         out.report().map_err(Unread::Stopped)?;
         let Some(decoder) = &self.changes else {
             let mut row = Vec::with_capacity(width);
-            self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
+            self.decoder.decode(event, &mut row).map_err(|error| Unread::Invalid(error.message))?;
             self.complete(&mut row, log_time, out)?;
             return Ok([Some(Change::insert(row)), None]);
         };

@@ -9,7 +9,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::decimal::MAX_PRECISION;
-use crate::error::{SqlError, suggest};
+use crate::error::{Expected, SqlError, suggest};
 use crate::value::{Column, MapKind, Type};
 
 /// The most levels of ARRAY, MAP and ROW.
@@ -131,7 +131,7 @@ impl Type {
 }
 
 fn expected(what: &str, found: &TokenWithSpan) -> SqlError {
-    SqlError::at(found.span, format!("expected {what}, found {found}"))
+    SqlError::unexpected(found.span, Expected::Other, format!("expected {what}, found {found}"))
 }
 
 struct Reader<'a, 'b> {

@@ -4,7 +4,7 @@ use sqlparser::tokenizer::Token;
 
 use super::dialect::is_among;
 use super::reader::Reader;
-use crate::error::{Result, SqlError, fail};
+use crate::error::{Expected, Result, SqlError, SqlErrorKind, fail};
 
 const SOURCE: &str =
     "use CREATE SOURCE name (...) FROM STREAM 'stream' to read, and INSERT INTO STREAM to write";
@@ -112,9 +112,7 @@ impl Reader<'_> {
         let place = (u64::from(error.line), u64::from(error.column)).into();
         let at = (0..self.tokens).find(|index| token(*index).span.start == place);
         let Some(at) = at else { return error };
-        if !error.message.starts_with("expected") {
-            return error;
-        }
+        let SqlErrorKind::UnexpectedToken(expected) = error.kind else { return error };
         let fits = |(index, part): (usize, &str)| match &token(index).token {
             _ if part == "_" => true,
             word @ Token::Word(_) => is_among(word, part),
@@ -135,20 +133,20 @@ impl Reader<'_> {
                 }
             }
         }
-        match self.advice(at, &error.message) {
+        match self.advice(at, expected) {
             Some(advice) => SqlError { message: format!("{}; {advice}", error.message), ..error },
             None => error,
         }
     }
 
     /// What to do about the syntax error at the token `at`, if it is a common one.
-    fn advice(&self, at: usize, message: &str) -> Option<&'static str> {
+    fn advice(&self, at: usize, expected: Expected) -> Option<&'static str> {
         use Token::{Minus, SingleQuotedString as Text, Word};
         let before = |count| at.checked_sub(count).map(|index| &self.parser.token_at(index).token);
         let follows = |count, words| before(count).is_some_and(|token| is_among(token, words));
         Some(match (before(1)?, before(0)?) {
             (Text(_), Text(_)) => "join strings with ||, and write a quote in a string as ''",
-            (_, Text(_)) if follows(1, "FROM JOIN") && message.starts_with("expected a name") => {
+            (_, Text(_)) if follows(1, "FROM JOIN") && expected == Expected::Name => {
                 "write the name of a stream in backticks, and load a file with `quorate events append`"
             }
             (_, Text(_)) if follows(1, "AS") => "write an alias without quotes, or in backticks",
@@ -159,12 +157,12 @@ impl Reader<'_> {
                 "write a name with a hyphen in backticks"
             }
             _ if follows(0, "FROM")
-                && message.starts_with("expected `(`")
+                && expected == Expected::Parenthesis
                 && follows(2, "SOURCE EXISTS") =>
             {
                 "a source lists its columns: run the CREATE SOURCE that DESCRIBE STREAM 'stream' prints"
             }
-            _ if follows(1, "AS") && message.starts_with("expected INSERT") => {
+            _ if follows(1, "AS") && expected == Expected::Insert => {
                 "write CREATE QUERY name AS INSERT INTO STREAM 'stream' SELECT ..., or use CREATE VIEW"
             }
             _ => return None,

@@ -10,7 +10,7 @@ use super::dialect::{is_among, starts_query};
 use super::group::Group;
 use super::pattern::Recognize;
 use super::reader::Reader;
-use crate::error::{Result, fail, suggest};
+use crate::error::{Expected, Result, SqlError, fail, suggest};
 use crate::plan::JoinKind;
 
 pub(crate) struct Query {
@@ -454,10 +454,8 @@ impl Reader<'_> {
                 let found = reader.peek(0);
                 let form =
                     format!("{name}(TABLE name, DESCRIPTOR(column), {step}INTERVAL '1' HOUR)");
-                return fail(
-                    reader.span(),
-                    format!("expected {word}, found `{found}`; write {form}"),
-                );
+                let message = format!("expected {word}, found `{found}`; write {form}");
+                return Err(SqlError::unexpected(reader.span(), Expected::Other, message));
             }
             match parameters[index] {
                 "DATA" => data = Some(reader.table_argument(name == "SESSION")?),

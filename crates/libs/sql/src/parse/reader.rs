@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::dialect::{Flink, RESERVED, is_among};
 use super::placeholders::{self, Placeholders};
-use crate::error::{Result, START, SqlError, fail, suggest};
+use crate::error::{Expected, Result, START, SqlError, fail, suggest};
 use crate::expr::Parameters;
 use crate::value::{Type, Value};
 
@@ -141,7 +141,9 @@ impl<'a> Reader<'a> {
             hint = format!(" after `{before}`{}", near(&before));
         }
         let found = if *self.peek(0) == Token::EOF { END.into() } else { format!("`{found}`") };
-        fail(self.span(), format!("expected {list}, found {found}{hint}"))
+        let first = self.tried.first().copied().unwrap_or(what);
+        let message = format!("expected {list}, found {found}{hint}");
+        Err(SqlError::unexpected(self.span(), classify(first), message))
     }
 
     pub(super) fn finish(&mut self) -> Result<()> {
@@ -201,8 +203,8 @@ impl<'a> Reader<'a> {
     pub(super) fn name(&mut self) -> Result<Ident> {
         match self.peek(0) {
             _ if self.sees_name() => self.with(Parser::parse_identifier),
-            Token::Word(_) => self.expected("a name (in backticks, if it is a keyword)"),
-            _ => self.expected("a name"),
+            Token::Word(_) => self.expected(NAME_OR_QUOTED_KEYWORD),
+            _ => self.expected(NAME),
         }
     }
 
@@ -292,6 +294,18 @@ impl<'a> Reader<'a> {
 }
 
 const END: &str = "the end of the statement";
+pub(super) const NAME: &str = "a name";
+const NAME_OR_QUOTED_KEYWORD: &str = "a name (in backticks, if it is a keyword)";
+
+/// Classifies a phrase of the grammar.
+fn classify(phrase: &str) -> Expected {
+    match phrase {
+        NAME | NAME_OR_QUOTED_KEYWORD => Expected::Name,
+        "(" => Expected::Parenthesis,
+        "INSERT" => Expected::Insert,
+        _ => Expected::Other,
+    }
+}
 
 /// Converts a message of `sqlparser`, which has the position only as text.
 fn positioned(text: &str, otherwise: Span) -> SqlError {
@@ -305,7 +319,8 @@ fn positioned(text: &str, otherwise: Span) -> SqlError {
     let Some((expected, found)) = parts else { return SqlError::at(span, text) };
     let quote = if expected.len() == 1 { "`" } else { "" };
     let found = if found == "EOF" { END.into() } else { format!("`{found}`") };
-    SqlError::at(span, format!("expected {quote}{expected}{quote}, found {found}"))
+    let message = format!("expected {quote}{expected}{quote}, found {found}");
+    SqlError::unexpected(span, classify(expected), message)
 }
 
 /// The names of the hints in a statement, such as STATE_TTL.

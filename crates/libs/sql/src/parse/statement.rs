@@ -6,8 +6,8 @@ use sqlparser::tokenizer::{Location, Span, Token};
 use super::dialect::{Flink, is_among};
 use super::placeholders;
 use super::query::{Alias, Query};
-use super::reader::Reader;
-use crate::error::{Result, START, fail, suggest};
+use super::reader::{NAME, Reader};
+use crate::error::{Expected, Result, START, SqlError, fail, suggest};
 use crate::expr::{Parameters, parse_type, position};
 use crate::source::Selection;
 use crate::value::Type;
@@ -148,7 +148,10 @@ fn whole(reader: &mut Reader<'_>) -> Result<Syntax> {
         Syntax::Set(_) => {
             return fail(span, "EXPLAIN of a STATEMENT SET is not supported; explain each INSERT");
         }
-        _ => return fail(span, "expected SELECT or INSERT after EXPLAIN"),
+        _ => {
+            let message = "expected SELECT or INSERT after EXPLAIN";
+            return Err(SqlError::unexpected(span, Expected::Other, message));
+        }
     };
     reader.finish().map(|()| syntax)
 }
@@ -481,7 +484,7 @@ impl Reader<'_> {
             return Ok(());
         }
         if self.sees("UNIQUE (") || self.sees("CHECK (") || self.sees("FOREIGN KEY (") {
-            return self.expected("a name");
+            return self.expected(NAME);
         }
         let name = self.name()?;
         let content = if self.eat("AS") {

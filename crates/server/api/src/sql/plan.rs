@@ -220,12 +220,14 @@ impl Planner<'_> {
             };
             if !self.streams.has(&name).map_err(to_refusal)? {
                 let hint = self.streams.nearest(&name).map_err(to_refusal)?;
-                let has_hint = error.message.contains("; did you mean");
+                let has_hint = error.kind == SqlErrorKind::MisspeltRelation;
                 if !has_hint && hint.is_empty() {
                     error.message += "; SHOW STREAMS lists the streams";
                 } else if !has_hint {
-                    let end = error.message.find("; expected one of");
-                    error.message.replace_range(end.unwrap_or(error.message.len()).., &hint);
+                    if let SqlErrorKind::UnknownRelation { list_bytes } = error.kind {
+                        error.message.truncate(error.message.len() - list_bytes as usize);
+                    }
+                    error.message += &hint;
                 }
             } else if is_stored(&self.request.sql) {
                 error.message = format!(
