@@ -149,7 +149,12 @@ async fn init(context: &Context, mode: Mode, expiry: &Expiry) -> Result<(), Erro
 async fn can(context: &Context, request: CanRequest) -> Result<u8, Error> {
     let wanted = request.wanted.clone().unwrap_or_default();
     let user = request.user.clone();
-    let answer = context.client.auth().can(request).await.map_err(|why| about_user(&user, why))?;
+    let answer = match context.client.auth().can(request).await {
+        Ok(answer) => answer,
+        // Only the grant can be invalid here; a malformed name is not found.
+        Err(error) if error.code() == Code::NotFound => return Err(about_user(&user, error)),
+        Err(error) => return Err(error.into()),
+    };
     let shown = context.show.answer(&answer, |answer| match &answer.grant {
         Some(grant) if answer.allowed => format!("yes: role {} has {grant}", answer.role).into(),
         _ if answer.allowed => "yes: several grants together cover it".to_owned().into(),

@@ -43,11 +43,13 @@ pub(super) fn not_found(what: &str, name: &str) -> Error {
 }
 
 /// Explains the refusal of a user's name that has the form `ISSUER:SUBJECT`, as logs show it.
+///
+/// No user's name has a colon, and a node checks the name before the rest of a change. So such a
+/// name is the cause if a change is invalid or something is not found.
 pub(super) fn about_user(name: &str, error: impl Into<Error>) -> Error {
     let error = error.into();
     let is_about_name = matches!(&error, Error::Call(call)
-        if matches!(call.code(), Code::NotFound | Code::InvalidArgument)
-            && call.message().contains("user \""));
+        if matches!(call.code(), Code::NotFound | Code::InvalidArgument));
     if !is_about_name {
         return error;
     }

@@ -10,7 +10,6 @@ use tonic::Code;
 use quorate_client::{self as client, Reason};
 use quorate_connect::{ENDPOINTS_FILE, TOKEN_FILE};
 use quorate_net::Fault;
-use quorate_state_machine::ApplyFailure;
 
 /// The exit code of a lock that was lost while its command ran: 64 + ABORTED.
 pub(crate) const LOCK_LOST: u8 = refused(Code::Aborted);
@@ -217,7 +216,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("unbound") => {
             "an administrator sees what is bound with `quorate issuer bindings ISSUER`"
         }
-        (Some(Reason::Unauthenticated), _) if error.message().starts_with("the JWT ") => {
+        (Some(Reason::Unauthenticated), _)
+            if matches!(error.fact("token"), Some("invalid" | "early" | "outdated")) =>
+        {
             "an administrator sees the accepted issuers and audiences with `quorate issuer list`"
         }
         (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("absent") => {
@@ -242,18 +243,15 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (None, Code::Unavailable) => {
             "start a cluster with `quorate up`, or pass the nodes' addresses with --endpoints"
         }
-        (Some(Reason::NoQuorum), _) if error.message().contains(ApplyFailure::PREFIX) => {
-            "follow QuorateApplyFailed in docs/operations/runbook.md; reads and `backup save` work \
-             with --stale"
-        }
-        (Some(Reason::NoQuorum | Reason::DataLost), _)
-            if error.message().contains("intact copy") =>
-        {
-            DATA_LOST_HINT
-        }
         (Some(Reason::NoQuorum), _) if error.fact("missing_founders").is_some() => {
             "a new cluster needs all nodes of --initial-cluster once; later, a majority is enough"
         }
+        (Some(Reason::NoQuorum), _) if error.fact("outage") == Some("apply_failed") => {
+            "follow QuorateApplyFailed in docs/operations/runbook.md; reads and `backup save` work \
+             with --stale"
+        }
+        (Some(Reason::NoQuorum), _) if error.fact("outage") == Some("data_lost") => DATA_LOST_HINT,
+        (Some(Reason::DataLost), _) => DATA_LOST_HINT,
         (Some(Reason::NoQuorum | Reason::NotLeader), _) => {
             "a majority of the nodes must be running; see `quorate status`"
         }

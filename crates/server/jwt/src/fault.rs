@@ -10,7 +10,7 @@ const QUOTED_BYTES_MAX: usize = 128;
 
 /// The refusal of a token; `fault` continues the words "the JWT".
 pub(crate) fn refused(fault: impl core::fmt::Display) -> Refusal {
-    refusal(Reason::Unauthenticated, format!("the JWT {fault}"))
+    refusal(Reason::Unauthenticated, format!("the JWT {fault}")).with("token", "invalid")
 }
 
 /// A text from outside, cut and escaped for messages and logs.

@@ -63,7 +63,7 @@ impl Replica {
                      see `quorate status`",
                     quorate_state_machine::describe_without_names(&lost[0])
                 );
-                refusal(Reason::NoQuorum, message)
+                refusal(Reason::NoQuorum, message).with("outage", "data_lost")
             }
             // The leader may have stopped too, so it is not recommended.
             _ if matches!(
@@ -73,7 +73,11 @@ impl Replica {
             {
                 let message =
                     format!("node {own_id} {outage}: use another node, and see `quorate status`");
-                refusal(Reason::NoQuorum, message)
+                let refused = refusal(Reason::NoQuorum, message);
+                match outage {
+                    Outage::ApplyFailed(_) => refused.with("outage", "apply_failed"),
+                    _ => refused,
+                }
             }
             Some(leader) => {
                 let message = format!("node {own_id} {outage}: use another node");

@@ -151,7 +151,7 @@ impl Verifier {
                 "the JWT is from another issuer, {}: an administrator can register it",
                 quoted(jwt.issuer())
             );
-            return Err(refusal(Reason::Unauthenticated, message));
+            return Err(refusal(Reason::Unauthenticated, message).with("token", "invalid"));
         };
         let now = attempt.node.time_of_day();
         let Claims { subject, groups, expires } = jwt.claims(&row.issuer, now)?;
@@ -220,9 +220,7 @@ impl Verifier {
         } else {
             "its signature does not match".to_owned()
         };
-        Err(refusal(
-            Reason::Unauthenticated,
-            format!("the JWT is signed with another key: {cause}"),
-        ))
+        let message = format!("the JWT is signed with another key: {cause}");
+        Err(refusal(Reason::Unauthenticated, message).with("token", "invalid"))
     }
 }
