@@ -84,8 +84,10 @@ impl Cli {
     /// Runs a command that must succeed and print nothing on standard error; returns its output.
     pub(crate) async fn ok(&self, args: &[&str]) -> String {
         let ended = self.run(args).await;
-        // `bench` warns of the build of the tests.
-        let is_quiet = ended.stderr.lines().all(|line| line.contains("an unoptimised build"));
+        // Only `bench` may warn, because the tests run an unoptimised build.
+        let is_bench = matches!(args, ["bench", ..] | ["-o", _, "bench", ..]);
+        let is_quiet =
+            ended.stderr.lines().all(|line| is_bench && line.contains("an unoptimised build"));
         assert!(ended.code == 0 && is_quiet, "{args:?}: {ended:?}");
         ended.stdout
     }

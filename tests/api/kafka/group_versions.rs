@@ -4,7 +4,6 @@ use quorate::testing::Cluster;
 use serde_json::json;
 
 use super::client::{Api, Kafka};
-use crate::eventually;
 
 // Each layout begins with the tags of the header. A topic's id is two integers.
 const OFFSET_COMMIT: Api = (8, 10, "1S4SS{88{484S1}1}1", "14{88{421}1}1");
@@ -47,13 +46,10 @@ async fn a_group_lives_in_the_newest_versions_with_topic_ids_and_leader_epochs()
     let codes =
         json!([[1, 2, [[0, 100, 0]], 0], [high, low, [[0, 12, 0], [1, 3, 0], [0, 0, 0]], 0]]);
     let stored = json!([[0, 5, 7, "note", 0, 0]]);
-    eventually("the feature level that stores epochs", async || {
-        let commit = json!([0, "g", 1, id, "i", topics, 0]);
-        assert_eq!(kafka.call(OFFSET_COMMIT, commit).await[2], codes);
-        let fetched = kafka.call(OFFSET_FETCH_7, json!([0, "g", [["t", [0], 0]], 1, 0])).await;
-        (fetched[2] == json!([["t", stored, 0]])).then_some(())
-    })
-    .await;
+    let commit = json!([0, "g", 1, id, "i", topics, 0]);
+    assert_eq!(kafka.call(OFFSET_COMMIT, commit).await[2], codes);
+    let fetched = kafka.call(OFFSET_FETCH_7, json!([0, "g", [["t", [0], 0]], 1, 0])).await;
+    assert_eq!(fetched[2], json!([["t", stored, 0]]));
     let wanted = |group, topics| json!([group, null, -1, topics, 0]);
     let groups = [
         wanted("g", json!(null)),

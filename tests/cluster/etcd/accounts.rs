@@ -29,7 +29,7 @@ async fn log_in(etcd: &Etcd, name: &str, password: &str) -> Result<String, Statu
 async fn add(etcd: &Etcd, name: &str) {
     let password = format!("{name}.is.secret");
     let user = pb::AuthUserAddRequest { name: name.into(), password, ..Default::default() };
-    eventually("the user", async || auth(etcd).user_add(user.clone()).await.ok()).await;
+    auth(etcd).user_add(user).await.expect("it is added");
     auth(etcd).role_add(pb::AuthRoleAddRequest { name: name.into() }).await.expect("it is added");
     let grant = pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
     auth(etcd).user_grant_role(grant).await.expect("it is granted");
