@@ -1,4 +1,4 @@
-//! A few threads of low priority for long computations, so that those yield to requests.
+//! A few threads of low priority for long computations, which must not delay requests.
 //!
 //! Jobs also yield to each other. One that pauses keeps its thread and its stack, and another thread
 //! replaces it, so the number of jobs that run at a time never changes. New jobs and paused ones
@@ -28,54 +28,79 @@ const STACK_BYTES: usize = 64 << 20;
 /// How long a job runs before it should yield.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// On an idle machine, a job waits no longer than this and a quarter of its work.
+/// On an idle machine, a job waits for a processor no longer than this plus a quarter of its
+/// processor time. A longer wait means that other threads need the processors.
 const IDLE_WAIT_MAX: Duration = Duration::from_micros(200);
 
-/// The throttling after a longer wait, as a multiple of the excess, and its maximum.
+/// After a longer wait, work is throttled for this multiple of the excess.
 const THROTTLE_FACTOR: u32 = 4;
+
+/// The throttling ends at most this far in the future.
 const THROTTLE_MAX: Duration = Duration::from_millis(250);
 
-/// A job, and when it was queued.
-type Job = (Box<dyn FnOnce() + Send>, Instant);
+/// A job that has not started.
+struct Job {
+    run: Box<dyn FnOnce() + Send>,
+    group: u16,
+    queued_at: Instant,
+}
 
 /// A queue in which groups take turns.
-struct RoundRobin<T>(VecDeque<(u16, VecDeque<T>)>);
+struct RoundRobin<T> {
+    /// The groups that have items, in the order of their turns.
+    groups: VecDeque<GroupQueue<T>>,
+}
+
+struct GroupQueue<T> {
+    group: u16,
+    items: VecDeque<T>,
+}
 
 impl<T> Default for RoundRobin<T> {
     fn default() -> Self {
-        Self(VecDeque::new())
+        Self { groups: VecDeque::new() }
     }
 }
 
 impl<T> RoundRobin<T> {
     fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.groups.is_empty()
     }
 
     fn push(&mut self, group: u16, item: T) {
-        match self.0.iter_mut().find(|(other, _)| *other == group) {
-            Some((_, items)) => items.push_back(item),
-            None => self.0.push_back((group, VecDeque::from([item]))),
+        match self.groups.iter_mut().find(|queue| queue.group == group) {
+            Some(queue) => queue.items.push_back(item),
+            None => self.groups.push_back(GroupQueue { group, items: VecDeque::from([item]) }),
         }
     }
 
-    fn pop(&mut self) -> Option<(u16, T)> {
-        let (group, mut items) = self.0.pop_front()?;
-        let item = items.pop_front()?;
-        if !items.is_empty() {
-            self.0.push_back((group, items));
+    /// Takes the oldest item of the first group, and moves that group to the back.
+    fn pop(&mut self) -> Option<T> {
+        let mut queue = self.groups.pop_front()?;
+        let item = queue.items.pop_front()?;
+        if !queue.items.is_empty() {
+            self.groups.push_back(queue);
         }
-        Some((group, item))
+        Some(item)
     }
+}
+
+/// What a running job needs in order to yield.
+struct RunningJob {
+    pool: Arc<PoolState>,
+    group: u16,
+    slice_began_at: Instant,
 }
 
 thread_local! {
-    /// The threads that this one belongs to, when its time slice began, and its job's group.
-    static CURRENT: RefCell<Option<(Arc<PoolState>, Instant, u16)>> = const { RefCell::new(None) };
+    /// The job of this thread; `None` on threads outside of a pool.
+    static CURRENT: RefCell<Option<RunningJob>> = const { RefCell::new(None) };
 }
 
 /// Threads that start the jobs of a group in the order of their arrival. They end after this is dropped.
-pub struct Background(Arc<PoolState>);
+pub struct Background {
+    pool: Arc<PoolState>,
+}
 
 struct PoolState {
     name: String,
@@ -88,8 +113,9 @@ struct Queues {
     new: RoundRobin<Job>,
     /// A paused job continues when its sender is dropped.
     paused: RoundRobin<mpsc::Sender<()>>,
-    /// Until then, new jobs go first.
+    /// New jobs have priority over paused ones until this time.
     resume_at: Option<Instant>,
+    /// The end of the throttling; see [`Background::rest_until`].
     rest_until: Option<Instant>,
     /// When a job last ended or paused.
     freed_at: Option<Instant>,
@@ -102,18 +128,20 @@ impl Background {
     /// # Errors
     /// If the operating system refuses a thread.
     pub fn start(name: &str, threads_max: usize) -> io::Result<Self> {
-        let shared =
+        let pool =
             PoolState { name: name.into(), queues: Mutex::default(), changed: Condvar::new() };
-        let threads = Self(Arc::new(shared));
+        let threads = Self { pool: Arc::new(pool) };
         #[cfg(feature = "simulated")]
         if crate::simulated::is_on() {
-            lock(&threads.0.queues).is_closed = true;
+            lock(&threads.pool.queues).is_closed = true;
             return Ok(threads);
         }
         let processors = thread::available_parallelism().map_or(1, usize::from);
-        for _ in 0..(processors / 2).min(threads_max).max(1) {
-            threads.0.add_thread(|| {
-                // Other systems would lower the priority of the whole process. Later threads inherit it.
+        let thread_count = (processors / 2).min(threads_max).max(1);
+        for _ in 0..thread_count {
+            threads.pool.add_thread(|| {
+                // Only Linux has a priority per thread; elsewhere, `nice` affects the whole process.
+                // The threads that this one starts inherit its priority.
                 #[cfg(target_os = "linux")]
                 let _best_effort = rustix::process::nice(10);
             })?;
@@ -128,11 +156,11 @@ impl Background {
             let _logged = catch_unwind(AssertUnwindSafe(job));
             return;
         }
-        let mut queues = lock(&self.0.queues);
-        // Without threads, which is after a simulation, the job is dropped.
+        let mut queues = lock(&self.pool.queues);
+        // A pool that was started in a simulation is closed and has no threads, so it drops the job.
         if !queues.is_closed {
-            queues.new.push(group, (Box::new(job), Instant::now()));
-            self.0.changed.notify_one();
+            queues.new.push(group, Job { run: Box::new(job), group, queued_at: Instant::now() });
+            self.pool.changed.notify_one();
         }
     }
 
@@ -140,14 +168,14 @@ impl Background {
     /// threads. It is at most 250 ms ahead.
     #[must_use]
     pub fn rest_until(&self) -> Option<Instant> {
-        lock(&self.0.queues).rest_until.filter(|until| *until > Instant::now())
+        lock(&self.pool.queues).rest_until.filter(|until| *until > Instant::now())
     }
 
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
     #[must_use]
     pub fn is_slice_over() -> bool {
-        CURRENT.with_borrow(|of| {
-            of.as_ref().is_some_and(|(_, began, _)| began.elapsed() >= TIME_SLICE)
+        CURRENT.with_borrow(|current| {
+            current.as_ref().is_some_and(|job| job.slice_began_at.elapsed() >= TIME_SLICE)
         })
     }
 
@@ -155,24 +183,47 @@ impl Background {
     /// at once outside of a job, or if the operating system refuses a thread.
     pub fn yield_slice() {
         CURRENT.with_borrow_mut(|current| {
-            if let Some((shared, began, group)) = current {
-                shared.pause(*group, began.elapsed());
-                *began = Instant::now();
+            if let Some(job) = current {
+                job.pool.pause(job.group, job.slice_began_at.elapsed());
+                job.slice_began_at = Instant::now();
             }
         });
     }
 }
 
 impl Queues {
-    /// Records the end of a job and its processor time. Waiting for other jobs does not count.
-    fn ended(&mut self, queued: Instant, used: Duration, now: Instant) {
-        let ready = self.freed_at.replace(now).map_or(queued, |freed| freed.max(queued));
-        let excess = (now - ready).saturating_sub(used + used / 4 + IDLE_WAIT_MAX);
+    /// Records the end of a job that has `used` this much processor time. Extends the throttling if
+    /// the job has waited for a processor longer than it would on an idle machine.
+    fn record_end(&mut self, queued_at: Instant, used: Duration, now: Instant) {
+        // The wait for other jobs says nothing about the machine's load, so it does not count.
+        let runnable_at = match self.freed_at {
+            Some(freed_at) => freed_at.max(queued_at),
+            None => queued_at,
+        };
+        self.freed_at = Some(now);
+
+        let elapsed = now - runnable_at;
+        let elapsed_if_idle = used + used / 4 + IDLE_WAIT_MAX;
+        let excess = elapsed.saturating_sub(elapsed_if_idle);
         if !excess.is_zero() {
-            let until =
-                self.rest_until.map_or(now, |until| until.max(now)) + excess * THROTTLE_FACTOR;
-            self.rest_until = Some(until.min(now + THROTTLE_MAX));
+            self.extend_throttling(excess * THROTTLE_FACTOR, now);
         }
+    }
+
+    fn extend_throttling(&mut self, extension: Duration, now: Instant) {
+        let current_end = self.rest_until.unwrap_or(now).max(now);
+        let latest_end = now + THROTTLE_MAX;
+        self.rest_until = Some(latest_end.min(current_end + extension));
+    }
+
+    /// Resumes the next paused job by dropping its sender. Returns whether there was one.
+    fn resume_paused_job(&mut self) -> bool {
+        self.paused.pop().is_some()
+    }
+
+    /// Whether a thread has to wait: no job is queued, but more may come.
+    fn is_idle(&self) -> bool {
+        self.new.is_empty() && self.paused.is_empty() && !self.is_closed
     }
 }
 
@@ -189,59 +240,77 @@ fn processor_time() -> Duration {
 }
 
 impl PoolState {
+    /// Starts a thread that calls `prepare` and then runs jobs.
     fn add_thread(self: &Arc<Self>, prepare: fn()) -> io::Result<()> {
-        let shared = Arc::clone(self);
+        let pool = Arc::clone(self);
         let work = move || {
             prepare();
-            while let Some((group, (job, queued))) = shared.next() {
-                let began = Instant::now();
-                let used = processor_time();
-                CURRENT.set(Some((Arc::clone(&shared), began, group)));
-                let _logged = catch_unwind(AssertUnwindSafe(job));
-                lock(&shared.queues).ended(queued, processor_time() - used, Instant::now());
+            while let Some(job) = pool.next_job() {
+                pool.run(job);
             }
         };
-        thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work).map(drop)
+        thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work)?;
+        Ok(())
     }
 
-    /// `None` if the calling thread must end: a paused job has replaced it, or no job is left.
-    fn next(&self) -> Option<(u16, Job)> {
-        let is_idle = |of: &mut Queues| of.new.is_empty() && of.paused.is_empty() && !of.is_closed;
-        let queues = self.changed.wait_while(lock(&self.queues), is_idle);
+    fn run(self: &Arc<Self>, job: Job) {
+        let slice_began_at = Instant::now();
+        let used_before = processor_time();
+        CURRENT.set(Some(RunningJob { pool: Arc::clone(self), group: job.group, slice_began_at }));
+        let _logged = catch_unwind(AssertUnwindSafe(job.run));
+
+        let mut queues = lock(&self.queues);
+        let used = processor_time() - used_before;
+        queues.record_end(job.queued_at, used, Instant::now());
+    }
+
+    /// Waits for a new job. Returns `None` if the calling thread must end: a paused job has replaced
+    /// it, or the pool is closed and no job is left.
+    fn next_job(&self) -> Option<Job> {
+        let queues = self.changed.wait_while(lock(&self.queues), |queues| queues.is_idle());
         let mut queues = queues.unwrap_or_else(PoisonError::into_inner);
-        let is_due = queues.new.is_empty() || queues.resume_at <= Some(Instant::now());
-        if is_due && queues.paused.pop().is_some() { None } else { queues.new.pop() }
+        let paused_jobs_go_first = queues.new.is_empty()
+            || queues.resume_at.is_none_or(|resume_at| resume_at <= Instant::now());
+        if paused_jobs_go_first && queues.resume_paused_job() {
+            return None;
+        }
+        queues.new.pop()
     }
 
+    /// Blocks the calling job, whose slice has lasted for `used`, until another thread resumes it.
+    /// Returns at once if nothing can run instead, so that the number of running jobs is constant.
     fn pause(self: &Arc<Self>, group: u16, used: Duration) {
         let mut queues = lock(&self.queues);
         let is_replaced = if queues.new.is_empty() {
-            queues.paused.pop().is_some()
+            queues.resume_paused_job()
         } else {
             self.add_thread(|| ()).is_ok()
         };
-        if is_replaced {
-            let (sender, resumed) = mpsc::channel();
-            queues.paused.push(group, sender);
-            queues.resume_at = Some(Instant::now() + used.max(TIME_SLICE));
-            queues.freed_at = Some(Instant::now());
-            drop(queues);
-            self.changed.notify_one();
-            let _disconnected = resumed.recv();
+        if !is_replaced {
+            return;
         }
+
+        let (sender, resumed) = mpsc::channel();
+        queues.paused.push(group, sender);
+        // New jobs get as much time as this slice took, which is their half.
+        queues.resume_at = Some(Instant::now() + used.max(TIME_SLICE));
+        queues.freed_at = Some(Instant::now());
+        drop(queues);
+        self.changed.notify_one();
+        let _disconnected = resumed.recv();
     }
 }
 
 impl Drop for Background {
     fn drop(&mut self) {
-        lock(&self.0.queues).is_closed = true;
-        self.0.changed.notify_all();
+        lock(&self.pool.queues).is_closed = true;
+        self.pool.changed.notify_all();
     }
 }
 
 impl fmt::Debug for Background {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Background").field(&self.0.name).finish()
+        f.debug_tuple("Background").field(&self.pool.name).finish()
     }
 }
 
@@ -253,29 +322,32 @@ mod tests {
 
     #[test]
     fn only_waiting_for_a_processor_calls_for_a_rest() {
-        let (start, mut queues) = (Instant::now(), Queues::default());
+        let start = Instant::now();
+        let mut queues = Queues::default();
         let at = |micros| start + Duration::from_micros(micros);
         let work = Duration::from_millis(4);
-        queues.ended(at(0), work, at(5_200));
+        queues.record_end(at(0), work, at(5_200));
         // The second job has waited for the first.
-        queues.ended(at(0), work, at(10_000));
+        queues.record_end(at(0), work, at(10_000));
         assert_eq!(queues.rest_until, None);
-        queues.ended(at(20_000), work, at(27_200));
+        queues.record_end(at(20_000), work, at(27_200));
         assert_eq!(queues.rest_until, Some(at(35_200)));
-        queues.ended(at(30_000), work, at(9_000_000));
+        queues.record_end(at(30_000), work, at(9_000_000));
         assert_eq!(queues.rest_until, Some(at(9_250_000)));
     }
 
     #[test]
     fn many_jobs_of_one_group_do_not_delay_another() {
         let threads = Background::start("test", 1).unwrap();
-        let ((release, blocked), (sender, ran)) = (mpsc::channel::<()>(), mpsc::channel());
+        let (release, blocked) = mpsc::channel::<()>();
+        let (sender, ran) = mpsc::channel();
         threads.spawn(0, move || assert!(blocked.recv().is_err()));
         for group in [1, 1, 1, 2] {
             let sender = sender.clone();
             threads.spawn(group, move || sender.send(group).unwrap());
         }
-        drop((release, sender));
+        drop(release);
+        drop(sender);
         assert_eq!(Vec::from_iter(ran), [1, 2, 1, 1]);
     }
 
@@ -283,12 +355,14 @@ mod tests {
     fn long_jobs_take_turns_with_each_other_and_with_new_ones_but_never_overlap() {
         const JOBS: usize = 5;
         let threads = Background::start("test", 1).unwrap();
-        let counters = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));
+        let started = Arc::new(AtomicUsize::new(0));
+        let running = Arc::new(AtomicUsize::new(0));
         let (sender, ended) = mpsc::channel();
         for _ in 0..JOBS {
-            let (counters, sender) = (Arc::clone(&counters), sender.clone());
+            let started = Arc::clone(&started);
+            let running = Arc::clone(&running);
+            let sender = sender.clone();
             threads.spawn(0, move || {
-                let [started, running] = &*counters;
                 started.fetch_add(1, SeqCst);
                 // No job can end before all have started.
                 let mut turns = 0;
@@ -305,6 +379,8 @@ mod tests {
             });
         }
         drop(threads);
-        (0..JOBS).for_each(|_| ended.recv_timeout(Duration::from_secs(60)).unwrap());
+        for _ in 0..JOBS {
+            ended.recv_timeout(Duration::from_secs(60)).unwrap();
+        }
     }
 }

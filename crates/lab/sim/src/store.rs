@@ -1,8 +1,9 @@
 //! The state store of a simulated node: the real engine, on a disk that tears, loses and damages
 //! data.
 //!
-//! It also has the true rows in memory, which follow from the commits alone, and their hash. So nodes
-//! can be compared after every commit. Each start and each repair compares them with the file.
+//! The store also keeps the true rows in memory, which follow from the commits alone, and their
+//! hash, so that nodes can be compared after every commit. Each start and each repair compares the
+//! true rows with the file.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -37,9 +38,10 @@ pub(crate) struct SimStore {
 struct Truth {
     rows: MemoryStore,
     hash: u64,
-    /// The former value of each row that has changed since the last persist that succeeded.
+    /// The undo log: the former value of each row that has changed since the last successful persist.
     undo: Vec<(Bytes, Option<Bytes>)>,
-    /// The lengths of `undo` at which the engine may have persisted since.
+    /// The length of `undo` at each later operation that may have persisted. A crash recovers to one
+    /// of these points, or to the start of `undo`.
     attempts: Vec<usize>,
     /// Whether the file was replaced by another valid one.
     is_replaced: bool,
@@ -47,6 +49,31 @@ struct Truth {
     is_damaged: bool,
     /// What a repair has got wrong.
     wrong_repair: Option<String>,
+}
+
+/// Where a fault damages the file.
+#[derive(Clone, Copy)]
+struct DamageSite {
+    offset: u64,
+    /// The bit of that byte, from 0 to 7.
+    bit: u64,
+}
+
+impl DamageSite {
+    fn damage(self, files: &MemoryFiles, how: Rot) {
+        match how {
+            Rot::Bit => files.damage(FILE, self.offset, 1 << self.bit),
+            Rot::Byte => files.damage(FILE, self.offset, u8::MAX),
+            Rot::Sector => files.make_unreadable(FILE, self.offset),
+        }
+    }
+
+    /// Whether a file with these bytes still opens after the damage.
+    fn is_survivable(self, bytes: &[u8], how: Rot) -> bool {
+        let files = file_with(bytes);
+        self.damage(&files, how);
+        Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
+    }
 }
 
 /// Why a store does not open.
@@ -78,8 +105,8 @@ impl SimStore {
         if truth.is_damaged { truth.rows.snapshot() } else { self.engine.snapshot() }
     }
 
-    /// The rows for a client. Its read reveals damage to the node, and is then answered as by another
-    /// member.
+    /// The rows for a client. A read reveals damage to the node, but returns the true rows, as a
+    /// retry at another member would.
     pub(crate) fn served(&self) -> Arc<dyn Reader> {
         let own = self.engine.snapshot();
         let truth = self.truth();
@@ -94,41 +121,43 @@ impl SimStore {
         Ok(fork)
     }
 
-    /// The process ends in a persist: a write or sync of it does not finish, or it has just ended.
-    /// Returns whether it was broken off.
+    /// Simulates a crash during a persist: one of its writes or syncs fails, unless the persist
+    /// completes first. Returns whether the persist was interrupted.
     pub(crate) fn end_in_persist(&self, rng: &mut Rng) -> bool {
         let fault = [Fault::Write, Fault::Sync, Fault::Torn][rng.below(3) as usize];
-        self.files.fail(fault, rng.below(if fault == Fault::Write { 12 } else { 4 }));
+        let operations_max = if fault == Fault::Write { 12 } else { 4 };
+        self.files.fail(fault, rng.below(operations_max));
         let failed = self.persist().is_err();
         self.files.heal();
         failed
     }
 
-    /// Damages one place of the file. It still opens afterwards, unless it `may_be_lost`.
+    /// Damages the file at one random site. The file still opens afterwards, unless it `may_be_lost`.
     pub(crate) fn rot(&self, how: Rot, may_be_lost: bool, rng: &mut Rng) {
-        // Most of the file is padding, which would hide nearly every damage.
         let bytes = self.files.read(FILE).unwrap_or_default();
-        let used: Vec<u64> = (0..).zip(&bytes).filter(|at| *at.1 != 0).map(|at| at.0).collect();
-        let draw = || (used[rng.below(used.len() as u64) as usize], rng.below(8));
-        let spoil = |files: &MemoryFiles, (at, bit): (u64, u64)| match how {
-            Rot::Bit => files.damage(FILE, at, 1 << bit),
-            Rot::Byte => files.damage(FILE, at, u8::MAX),
-            Rot::Sector => files.make_unreadable(FILE, at),
-        };
-        // The list of segments is a far larger part of this file than of a real one, so most hits of it
-        // are drawn again.
-        let opens_with = |place: (u64, u64)| {
-            let files = file_with(&bytes);
-            spoil(&files, place);
-            Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
-        };
-        // Each failed attempt searches for a flipped bit, so trying all places would take hours.
+        // Most of the file is padding, which would hide nearly all damage.
+        let mut used_offsets = Vec::new();
+        for (offset, &byte) in bytes.iter().enumerate() {
+            if byte != 0 {
+                used_offsets.push(offset as u64);
+            }
+        }
+
+        // Each failed open searches for a flipped bit. If the file does not open now, no site is
+        // survivable, and trying them all would take hours.
         let opens = self.opens();
-        let is_taken =
-            |place: &(u64, u64)| (may_be_lost && place.1 == 0) || (opens && opens_with(*place));
-        if let Some(place) = core::iter::repeat_with(draw).take(used.len()).find(is_taken) {
-            self.expect_damage();
-            spoil(&self.files, place);
+        for _ in 0..used_offsets.len() {
+            let offset = used_offsets[rng.below(used_offsets.len() as u64) as usize];
+            let bit = rng.below(8);
+            let site = DamageSite { offset, bit };
+            // The list of segments is a far larger part of this file than of a real one, so only one
+            // draw in eight may destroy it.
+            let may_be_fatal = may_be_lost && bit == 0;
+            if may_be_fatal || (opens && site.is_survivable(&bytes, how)) {
+                self.expect_damage();
+                site.damage(&self.files, how);
+                return;
+            }
         }
     }
 
@@ -154,11 +183,21 @@ impl SimStore {
 
     /// The ranges that the file cannot return, now or from a retained checkpoint.
     pub(crate) fn unreadable(&self) -> Vec<KeyRange> {
-        let found = self.copy().and_then(|copy| {
-            let retained = copy.retained().into_iter().map(|retained| scan(&*retained));
-            Ok([scan(&copy)].into_iter().chain(retained).collect::<Result<Vec<_>, _>>()?.concat())
-        });
-        found.map_or(vec![ALL_ROWS], |found| gaps(&found).cloned().collect())
+        match self.scan_with_checkpoints() {
+            Ok(found) => gaps(&found).cloned().collect(),
+            Err(_) => vec![ALL_ROWS],
+        }
+    }
+
+    /// Scans a copy of the file: first its current rows, then each retained checkpoint.
+    fn scan_with_checkpoints(&self) -> Result<Vec<Found>, StoreError> {
+        let copy = self.copy()?;
+        let checkpoints = copy.retained();
+        let mut found = scan(&copy)?;
+        for checkpoint in checkpoints {
+            found.extend(scan(&*checkpoint)?);
+        }
+        Ok(found)
     }
 
     /// The indexes of the retained checkpoints whose lists of segments and heads the file can return.
@@ -179,19 +218,26 @@ impl SimStore {
         let engine = engine.map_err(Unopened::Failed)?;
         let is_damaged = self.was_damaged();
         let found = if is_damaged {
-            self.copy().and_then(|copy| scan(&copy))
+            self.scan_copy()
         } else {
             engine.scan(&[], None).map(|row| row.map(Found::Row)).collect()
         };
-        let rows = self.truth().persisted_as(&found.map_err(Unopened::Failed)?);
-        let truth = Truth { is_damaged, ..Truth::of(rows.ok_or(Unopened::WrongRows)?) };
+        let found = found.map_err(Unopened::Failed)?;
+        let rows = self.truth().persisted_as(&found).ok_or(Unopened::WrongRows)?;
+        let truth = Truth { is_damaged, ..Truth::of(rows) };
         Ok(Self { files: self.files.clone(), engine, truth: truth.into() })
     }
 
-    /// An engine on a copy of the file, so that the node learns nothing of the damage that it meets.
+    /// An engine on a copy of the file, so that a check does not reveal damage to the node.
     fn copy(&self) -> Result<Engine, StoreError> {
         let files = file_with(&self.files.read(FILE).unwrap_or_default());
         Engine::open(&files, FILE, EngineOptions::tiny())
+    }
+
+    /// Scans a copy of the file, which has only the durable rows. Fails if the list of segments is
+    /// damaged, because the copy then does not open.
+    fn scan_copy(&self) -> Result<Vec<Found>, StoreError> {
+        scan(&self.copy()?)
     }
 
     fn truth(&self) -> MutexGuard<'_, Truth> {
@@ -227,25 +273,44 @@ impl Truth {
         Self { hash: hashes.fold(0, u64::wrapping_add), rows, ..Self::default() }
     }
 
+    /// Writes or deletes a row, and updates the hash and the undo log.
     fn set(&mut self, key: &Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
         let old = self.rows.get(key)?;
-        let hash = |value: Option<&Bytes>| value.map_or(0, |value| hash_row(key, value));
-        self.hash = self.hash.wrapping_sub(hash(old.as_ref())).wrapping_add(hash(value));
+        // The hash is the wrapping sum of the rows' hashes, so it does not depend on their order.
+        if let Some(old) = &old {
+            self.hash = self.hash.wrapping_sub(hash_row(key, old));
+        }
+        if let Some(value) = value {
+            self.hash = self.hash.wrapping_add(hash_row(key, value));
+        }
         self.undo.push((key.clone(), old));
         self.rows.commit(Batch { rows: vec![(key.clone(), value.cloned())] })
     }
 
-    /// The rows of the last persist, or of a later attempt, that agree with what a scan has found.
+    /// The true rows at the newest point that agrees with a scan of the file. The points are the
+    /// last successful persist and each later attempt.
     fn persisted_as(&self, found: &[Found]) -> Option<MemoryStore> {
         if self.is_replaced {
             return Some(readable_rows(found));
         }
-        self.attempts.iter().rev().chain(&[0]).find_map(|&changes| {
-            let rows = self.rows.fork();
-            let undone = Batch { rows: self.undo[changes..].iter().rev().cloned().collect() };
-            rows.commit(undone).ok()?;
-            agree(found, &rows).then_some(rows)
-        })
+        let last_persist = 0;
+        let newest_first = self.attempts.iter().copied().rev().chain([last_persist]);
+        newest_first.filter_map(|changes| self.rows_after(changes)).find(|rows| agree(found, rows))
+    }
+
+    /// The true rows with only the first `changes` of the undo log applied.
+    fn rows_after(&self, changes: usize) -> Option<MemoryStore> {
+        let rows = self.rows.fork();
+        let rollback = Batch { rows: self.undo[changes..].iter().rev().cloned().collect() };
+        rows.commit(rollback).ok()?;
+        Some(rows)
+    }
+
+    /// Whether a replacement has exactly the true rows of its range.
+    fn confirms(&self, replacement: &Replacement) -> bool {
+        let range = &replacement.range;
+        let expected = self.rows.scan(&range.start, range.end.as_deref()).flatten();
+        expected.eq(replacement.rows.iter().cloned())
     }
 }
 
@@ -259,6 +324,7 @@ fn scan(rows: &dyn Reader) -> Result<Vec<Found>, StoreError> {
     scan_readable(rows, &ALL_ROWS).collect()
 }
 
+/// The ranges that a scan could not read.
 fn gaps(found: &[Found]) -> impl Iterator<Item = &KeyRange> {
     found.iter().filter_map(|found| match found {
         Found::Unreadable(damage) => Some(&damage.range),
@@ -284,20 +350,23 @@ fn readable_rows(found: &[Found]) -> MemoryStore {
 fn agree(found: &[Found], truth: &MemoryStore) -> bool {
     let gaps = Vec::from_iter(gaps(found));
     let truth = truth.snapshot();
-    let expected = truth.scan(&[], None).flatten();
-    rows(found).eq(expected.filter(|(key, _)| !gaps.iter().any(|gap| gap.contains(key))))
+    let true_rows = truth.scan(&[], None).flatten();
+    let expected = true_rows.filter(|(key, _)| !gaps.iter().any(|gap| gap.contains(key)));
+    rows(found).eq(expected)
 }
 
 fn hash_row(key: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(key))
 }
 
-/// Returns the true rows, and reads as far in a node's own.
+/// A reader that returns the true rows. It repeats each read on the node's own rows, so that the
+/// node detects their damage.
 struct Served {
     own: Arc<dyn Reader>,
     truth: Arc<dyn Reader>,
 }
 
+/// Yields the rows of `truth`, and advances `own` by one row for each.
 fn alongside<'a>(truth: Rows<'a>, own: Rows<'a>) -> Rows<'a> {
     let mut own = own.fuse();
     Box::new(truth.inspect(move |_| drop(own.next())))
@@ -347,7 +416,7 @@ impl Store for SimStore {
     }
 
     fn purge(&self, number: u64) -> Result<bool, StoreError> {
-        // Only some steps persist, and what is durable must be known.
+        // Only some steps of a purge persist. Persisting first keeps the durable rows known.
         self.persist()?;
         self.engine.purge(number)
     }
@@ -367,14 +436,10 @@ impl Store for SimStore {
 
     fn replace(&self, parts: &[Replacement]) -> Result<(), StoreError> {
         self.durably(|engine| engine.replace(parts))?;
-        // A copy does not open if its list of segments is damaged.
-        let found = self.copy().and_then(|copy| scan(&copy));
+        let found = self.scan_copy();
         let mut truth = self.truth();
-        let is_wrong = |Replacement { range, rows }: &&Replacement| {
-            !truth.rows.scan(&range.start, range.end.as_deref()).flatten().eq(rows.iter().cloned())
-        };
         let is_replaced = |left: &&Damage| parts.iter().any(|part| part.range == left.range);
-        if let Some(Replacement { range, .. }) = parts.iter().find(is_wrong) {
+        if let Some(Replacement { range, .. }) = parts.iter().find(|part| !truth.confirms(part)) {
             truth.wrong_repair = Some(format!("has received wrong rows for {range:?}"));
         } else if let Some(left) = self.engine.damage().iter().find(is_replaced) {
             truth.wrong_repair = Some(format!("still has {left:?} after it has stored these rows"));
@@ -392,8 +457,8 @@ impl Store for SimStore {
         if !self.attempt(|engine| engine.rebuild(rows))? {
             return Ok(false);
         }
-        // A copy does not open if its list of segments is damaged. It has no rows that are not durable.
-        let found = self.copy().and_then(|copy| scan(&copy));
+        // The copy lacks the rows that are not durable, so it is compared with those of a persist.
+        let found = self.scan_copy();
         let mut truth = self.truth();
         if found.is_ok_and(|found| truth.persisted_as(&found).is_none()) {
             truth.wrong_repair = Some("has wrong rows after it has rebuilt blocks".into());
@@ -454,7 +519,8 @@ mod tests {
     fn a_crash_in_a_persist_keeps_all_of_it_or_nothing() {
         let mut lengths = std::collections::BTreeSet::new();
         for seed in 0..50 {
-            let (store, mut rng) = (SimStore::default(), Rng::new(seed));
+            let store = SimStore::default();
+            let mut rng = Rng::new(seed);
             put(&store, &[("a", Some("1")), ("b", Some("1"))]);
             store.persist().unwrap();
             put(&store, &[("c", Some("1"))]);

@@ -67,6 +67,7 @@ impl Counts {
     }
 }
 
+/// The results of the parts that have been checked.
 #[derive(Default)]
 struct Findings {
     findings: Vec<Finding>,
@@ -79,6 +80,7 @@ impl Findings {
         self.search(name, ops, &model, &entries, budget);
     }
 
+    /// Searches for a legal order of one part, and records the verdict.
     fn search<M: Model>(
         &mut self,
         name: String,
@@ -137,9 +139,9 @@ pub(crate) struct Group<'a> {
 /// several: closing a session belongs to the parts of all its locks.
 pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
     let keys = Components::of(ops);
-    let sessions = sessions(ops);
+    let session_locks = locks_by_session(ops);
     let mut groups: BTreeMap<String, Group<'a>> = BTreeMap::new();
-    for op in ops.iter().filter(|op| counts(op)) {
+    for op in ops.iter().filter(|op| is_relevant(op)) {
         let mut add = |name: String, kind: Kind| {
             let group = groups.entry(name).or_insert_with(|| Group { kind, ops: Vec::new() });
             group.ops.push(op);
@@ -165,13 +167,13 @@ pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
             | Call::Describe { lock } => add(format!("lock {lock}"), Kind::Lock),
             Call::OpenSession { .. } => {
                 if let End::Ok(Answer::Opened { session, .. }) = op.end {
-                    for lock in sessions.get(session).into_iter().flatten() {
+                    for lock in session_locks.get(session).into_iter().flatten() {
                         add(format!("lock {lock}"), Kind::Lock);
                     }
                 }
             }
             Call::RenewSession { session } | Call::CloseSession { session } => {
-                for lock in sessions.get(session).into_iter().flatten() {
+                for lock in session_locks.get(session).into_iter().flatten() {
                     add(format!("lock {lock}"), Kind::Lock);
                 }
             }
@@ -207,35 +209,43 @@ pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
     groups
 }
 
-/// Whether an operation is relevant: refused ones had no effect, a stale read has no guaranteed
-/// position in the order, and a read without a response changes nothing.
-const fn counts(op: &Op<'_>) -> bool {
-    !matches!(
-        (op.call, op.end),
-        (_, End::Refused { .. })
-            | (Call::Get { stale: true, .. }, _)
-            | (
-                Call::Get { .. }
-                    | Call::Describe { .. }
-                    | Call::Resolve { .. }
-                    | Call::ReadStream { .. }
-                    | Call::RenewLock { .. }
-                    | Call::RenewSession { .. },
-                End::Unknown,
-            )
+/// Whether an operation needs a position in the order.
+const fn is_relevant(op: &Op<'_>) -> bool {
+    // A stale read has no guaranteed position.
+    if matches!(op.call, Call::Get { stale: true, .. }) {
+        return false;
+    }
+    match op.end {
+        // A refused operation had no effect.
+        End::Refused { .. } => false,
+        // A read or a renewal without a response neither observes nor changes a model's state.
+        End::Unknown => !is_read_or_renewal(op.call),
+        End::Ok(_) => true,
+    }
+}
+
+const fn is_read_or_renewal(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Get { .. }
+            | Call::Describe { .. }
+            | Call::Resolve { .. }
+            | Call::ReadStream { .. }
+            | Call::RenewLock { .. }
+            | Call::RenewSession { .. }
     )
 }
 
 /// The locks that are or were bound to each session.
-fn sessions<'a>(ops: &[Op<'a>]) -> BTreeMap<u64, Vec<&'a str>> {
+fn locks_by_session<'a>(ops: &[Op<'a>]) -> BTreeMap<u64, Vec<&'a str>> {
     let mut locks: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for op in ops {
-        let Call::Acquire { lock, session: given, .. } = op.call else { continue };
-        let granted = match op.end {
+        let Call::Acquire { lock, session: requested, .. } = op.call else { continue };
+        let session = match op.end {
             End::Ok(Answer::Acquired { session, .. }) => Some(*session),
-            _ => *given,
+            _ => *requested,
         };
-        let Some(session) = granted else { continue };
+        let Some(session) = session else { continue };
         let known = locks.entry(session).or_default();
         if !known.contains(&lock.as_str()) {
             known.push(lock);
@@ -244,69 +254,92 @@ fn sessions<'a>(ops: &[Op<'a>]) -> BTreeMap<u64, Vec<&'a str>> {
     locks
 }
 
-/// The sets of keys that are connected by transactions.
+/// The sets of keys that are connected by transactions, as a union-find forest.
+///
+/// A transaction orders the operations on all of its keys, so they are checked as one part.
+#[derive(Default)]
 struct Components<'a> {
-    numbers: BTreeMap<&'a str, usize>,
+    /// The node of each key, as an index into `parent`.
+    nodes: BTreeMap<&'a str, usize>,
+    /// The parent of each node. A root is its own parent.
     parent: Vec<usize>,
-    /// For each representative key: whether there is a transaction, and the keys' names.
-    groups: BTreeMap<usize, (bool, String)>,
+    by_root: BTreeMap<usize, Component<'a>>,
+}
+
+/// A set of connected keys.
+#[derive(Default)]
+struct Component<'a> {
+    /// The keys, in ascending order.
+    keys: Vec<&'a str>,
+    has_transaction: bool,
 }
 
 impl<'a> Components<'a> {
     fn of(ops: &[Op<'a>]) -> Self {
-        let mut components =
-            Self { numbers: BTreeMap::new(), parent: Vec::new(), groups: BTreeMap::new() };
-        let mut with_txn = Vec::new();
-        for op in ops.iter().filter(|op| counts(op)) {
-            let mut first = None;
-            for key in touched(op.call) {
-                let next = components.parent.len();
-                let number = *components.numbers.entry(key).or_insert(next);
-                if number == next {
-                    components.parent.push(number);
-                }
-                let root = components.root(number);
-                match first {
-                    None => first = Some(root),
-                    Some(first) => {
-                        let first = components.root(first);
-                        components.parent[root] = first;
-                    }
-                }
+        let mut components = Self::default();
+        let mut transaction_nodes = Vec::new();
+        for op in ops.iter().filter(|op| is_relevant(op)) {
+            let mut keys = touched(op.call);
+            let Some(first_key) = keys.next() else { continue };
+            let first = components.insert(first_key);
+            for key in keys {
+                let node = components.insert(key);
+                components.union(first, node);
             }
-            if let (Call::Txn { .. }, Some(first)) = (op.call, first) {
-                with_txn.push(first);
+            if matches!(op.call, Call::Txn { .. }) {
+                transaction_nodes.push(first);
             }
         }
-        for (key, number) in &components.numbers {
-            let root = components.root(*number);
-            let group = components.groups.entry(root).or_default();
-            group.1.push(' ');
-            group.1.push_str(key);
+
+        // The roots are final only after the last union.
+        for (&key, &node) in &components.nodes {
+            let root = components.root(node);
+            components.by_root.entry(root).or_default().keys.push(key);
         }
-        for number in with_txn {
-            let root = components.root(number);
-            components.groups.entry(root).or_default().0 = true;
+        for node in transaction_nodes {
+            let root = components.root(node);
+            components.by_root.entry(root).or_default().has_transaction = true;
         }
         components
     }
 
-    fn root(&self, mut number: usize) -> usize {
-        while self.parent[number] != number {
-            number = self.parent[number];
+    /// Returns the node of a key. A new key becomes a root.
+    fn insert(&mut self, key: &'a str) -> usize {
+        if let Some(&node) = self.nodes.get(key) {
+            return node;
         }
-        number
+        let node = self.parent.len();
+        self.parent.push(node);
+        self.nodes.insert(key, node);
+        node
     }
 
-    fn group(&self, key: &str) -> &(bool, String) {
-        &self.groups[&self.root(self.numbers[key])]
+    /// Merges the trees of two nodes.
+    fn union(&mut self, first: usize, second: usize) {
+        let first_root = self.root(first);
+        let second_root = self.root(second);
+        self.parent[second_root] = first_root;
     }
 
+    fn root(&self, mut node: usize) -> usize {
+        while self.parent[node] != node {
+            node = self.parent[node];
+        }
+        node
+    }
+
+    fn component(&self, key: &str) -> &Component<'a> {
+        let root = self.root(self.nodes[key]);
+        &self.by_root[&root]
+    }
+
+    /// The model for the part that contains a key.
     fn kind(&self, key: &str) -> Kind {
-        if self.group(key).0 { Kind::Keys } else { Kind::Register }
+        if self.component(key).has_transaction { Kind::Keys } else { Kind::Register }
     }
 
+    /// The name of the part that contains a key, such as `keys a b`.
     fn name(&self, key: &str) -> String {
-        format!("keys{}", self.group(key).1)
+        format!("keys {}", self.component(key).keys.join(" "))
     }
 }

@@ -1,7 +1,7 @@
 //! Runs both checkers on a round, and sums the rounds up in one verdict per guarantee.
 //!
-//! A guarantee counts as held only if operations were answered and every round was proven legal. A
-//! violation stays, and so does a round that the checkers could not decide.
+//! A guarantee counts as held only if operations were answered and every round was proven legal. Later
+//! rounds never clear a violation, or a round that the checkers could not decide.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,32 +15,70 @@ use quorate_timeline::{Verdict, What};
 /// The budget of the black-box checker for a round, in steps.
 const STEPS: u64 = 200_000;
 
-/// The beginning of the names of the checkers' parts, and the guarantee that they stand for.
-const GUARANTEES: [(&str, &str); 4] = [
-    ("keys", "Keys are linearizable"),
-    ("lock", "A lock has one holder"),
-    ("stream", "Events are kept once, in order"),
-    ("service", "Registered instances are listed"),
+/// A guarantee that the page shows.
+struct Guarantee {
+    /// The checkers split a history into parts. Those of this guarantee have names with this prefix.
+    part_prefix: &'static str,
+    title: &'static str,
+}
+
+const GUARANTEES: [Guarantee; 4] = [
+    Guarantee { part_prefix: "keys", title: "Keys are linearizable" },
+    Guarantee { part_prefix: "lock", title: "A lock has one holder" },
+    Guarantee { part_prefix: "stream", title: "Events are kept once, in order" },
+    Guarantee { part_prefix: "service", title: "Registered instances are listed" },
 ];
 
-/// The index of a call's guarantee.
-const fn guarantee(call: &Call) -> usize {
+// The indexes into `GUARANTEES`, and into each array with one element per guarantee.
+const KEYS: usize = 0;
+const LOCKS: usize = 1;
+const STREAMS: usize = 2;
+const SERVICES: usize = 3;
+
+/// The index of the guarantee that a call tests.
+const fn guarantee_of_call(call: &Call) -> usize {
     match call {
-        Call::Acquire { .. } | Call::Release { .. } | Call::Describe { .. } => 1,
-        Call::Append { .. } | Call::ReadStream { .. } => 2,
-        Call::Register { .. } | Call::Resolve { .. } => 3,
-        _ => 0,
+        Call::Acquire { .. } | Call::Release { .. } | Call::Describe { .. } => LOCKS,
+        Call::Append { .. } | Call::ReadStream { .. } => STREAMS,
+        Call::Register { .. } | Call::Resolve { .. } => SERVICES,
+        _ => KEYS,
     }
+}
+
+/// The index of the guarantee that a finding violates: that of its rule, or else that of its operation.
+fn guarantee_of_finding(
+    rule: &str,
+    op: Option<u64>,
+    guarantee_by_op: &BTreeMap<u64, usize>,
+) -> usize {
+    if rule.starts_with("lock") {
+        LOCKS
+    } else if rule.starts_with("event") {
+        STREAMS
+    } else if let Some(op) = op {
+        guarantee_by_op[&op]
+    } else {
+        KEYS
+    }
+}
+
+#[derive(Debug)]
+struct Violation {
+    text: String,
+    /// The id on the page of the operation that shows the violation.
+    op: Option<u64>,
 }
 
 /// What is known of one guarantee.
 #[derive(Debug, Default)]
 pub(super) struct Checked {
+    /// The number of operations that succeeded.
     answered: u64,
+    /// The number of operations whose outcome is unknown.
     unknown: u64,
     pub(super) is_proven: bool,
-    /// The first violation, and its operation.
-    violation: Option<(String, Option<u64>)>,
+    /// The first violation.
+    violation: Option<Violation>,
 }
 
 /// Checks a round. `point_at` converts the number of an operation to its id on the page.
@@ -49,51 +87,53 @@ pub(super) fn check_round(
     point_at: impl Fn(&History, u64) -> u64,
 ) -> [Checked; 4] {
     let mut checked: [Checked; 4] = Default::default();
-    let mut calls = BTreeMap::new();
+    let mut guarantee_by_op = BTreeMap::new();
     for line in &mut history.lines {
         match line {
             Line::Call { id, call, .. } => {
-                calls.insert(*id, guarantee(call));
+                guarantee_by_op.insert(*id, guarantee_of_call(call));
             }
             Line::Return { id, outcome: Outcome::Ok(answer), .. } => {
-                checked[calls[id]].answered += 1;
-                count_positions_in_stream(answer);
+                checked[guarantee_by_op[id]].answered += 1;
+                replace_positions_with_versions(answer);
             }
             Line::Return { id, outcome: Outcome::Unknown { .. }, .. } => {
-                checked[calls[id]].unknown += 1
+                checked[guarantee_by_op[id]].unknown += 1;
             }
             _ => {}
         }
     }
+
     let report = witness(&history).with(black_box(&history, &mut Budget::steps(STEPS)));
     for finding in &report.findings {
-        let at = match finding.op {
-            _ if finding.rule.starts_with("lock") => 1,
-            _ if finding.rule.starts_with("event") => 2,
-            op => op.map_or(0, |op| calls[&op]),
-        };
-        checked[at].violation.get_or_insert_with(|| {
-            (
-                format!("{} ({})", finding.message, finding.rule),
-                finding.op.map(|op| point_at(&history, op)),
-            )
-        });
+        let index = guarantee_of_finding(finding.rule, finding.op, &guarantee_by_op);
+        if checked[index].violation.is_none() {
+            let text = format!("{} ({})", finding.message, finding.rule);
+            let op = finding.op.map(|op| point_at(&history, op));
+            checked[index].violation = Some(Violation { text, op });
+        }
     }
-    for (checked, (prefix, _)) in checked.iter_mut().zip(GUARANTEES) {
-        let parts = report.parts.iter().filter(|part| part.name.starts_with(prefix));
+
+    for (checked, guarantee) in checked.iter_mut().zip(GUARANTEES) {
+        let parts = report.parts.iter().filter(|part| part.name.starts_with(guarantee.part_prefix));
         let worst = parts.map(|part| part.verdict).max();
+        // A round without an answered operation has nothing to prove.
         checked.is_proven = checked.answered == 0 || worst == Some(checker::Verdict::Legal);
     }
     checked
 }
 
+/// Replaces the positions in an answer with the versions in the stream.
+///
 /// The checkers demand positions without gaps, but other clients and rounds append too. A round has
 /// one stream, whose versions are the positions that it would have alone.
-fn count_positions_in_stream(answer: &mut Answer) {
+fn replace_positions_with_versions(answer: &mut Answer) {
     match answer {
         Answer::Appended { first_version, first_position, .. } => *first_position = *first_version,
         Answer::Events { events } => {
-            events.iter_mut().for_each(|event| event.position = event.version)
+            for event in events {
+                event.position = event.version;
+            }
         }
         _ => {}
     }
@@ -108,6 +148,7 @@ pub(super) struct Verdicts {
     waiting: usize,
     /// Whether no operation of the last round was answered.
     is_silent: bool,
+    /// The verdicts that were last emitted.
     shown: [Verdict; 4],
 }
 
@@ -117,47 +158,68 @@ impl Verdicts {
         Self { feed, totals, waiting: 0, is_silent: false, shown: Default::default() }
     }
 
-    /// A round cannot be checked until the cluster responds.
+    /// Records that a round cannot be checked until the cluster responds.
     pub(super) fn wait(&mut self) {
         self.waiting += 1;
         self.show();
     }
 
+    /// Adds a round to the totals. `has_waited` is whether [`Self::wait`] was called for it.
     pub(super) fn add(&mut self, round: [Checked; 4], has_waited: bool) {
-        self.waiting -= usize::from(has_waited);
+        if has_waited {
+            self.waiting -= 1;
+        }
         self.is_silent = round.iter().all(|checked| checked.answered == 0);
         for (total, checked) in self.totals.iter_mut().zip(round) {
             total.answered += checked.answered;
             total.unknown += checked.unknown;
             total.is_proven &= checked.is_proven;
-            total.violation = total.violation.take().or(checked.violation);
+            if total.violation.is_none() {
+                total.violation = checked.violation;
+            }
         }
         self.show();
     }
 
     /// Emits the verdicts that have changed.
     pub(super) fn show(&mut self) {
-        for ((total, shown), (_, rule)) in self.totals.iter().zip(&mut self.shown).zip(GUARANTEES) {
-            let Checked { answered, unknown, is_proven, violation } = total;
-            let (held, text) = match violation {
-                Some((text, _)) => (Some(false), text.clone()),
-                None if !is_proven => (None, "the checkers could not prove a round legal".into()),
-                None if *answered == 0 => (None, "no operation is checked yet".into()),
-                None if self.waiting > 0 || self.is_silent => {
-                    (None, format!("held for {answered} operations; the check waits for responses"))
-                }
-                None if *unknown == 0 => (Some(true), format!("{answered} operations checked")),
-                None => (
-                    Some(true),
-                    format!("{answered} operations checked, and {unknown} of unknown outcome"),
-                ),
-            };
-            let ops = violation.iter().filter_map(|(_, op)| *op).collect();
-            let verdict = Verdict { rule: rule.to_owned(), held, text, ops };
-            if verdict != *shown {
-                *shown = verdict.clone();
+        for (index, guarantee) in GUARANTEES.iter().enumerate() {
+            let verdict = self.verdict(guarantee, &self.totals[index]);
+            if verdict != self.shown[index] {
+                self.shown[index] = verdict.clone();
                 self.feed.emit(What::Verdict(verdict));
             }
+        }
+    }
+
+    fn verdict(&self, guarantee: &Guarantee, total: &Checked) -> Verdict {
+        let rule = guarantee.title.to_owned();
+        if let Some(violation) = &total.violation {
+            let ops = Vec::from_iter(violation.op);
+            return Verdict { rule, held: Some(false), text: violation.text.clone(), ops };
+        }
+        if let Some(text) = self.why_undecided(total) {
+            return Verdict { rule, held: None, text, ops: Vec::new() };
+        }
+        let answered = total.answered;
+        let text = match total.unknown {
+            0 => format!("{answered} operations checked"),
+            unknown => format!("{answered} operations checked, and {unknown} of unknown outcome"),
+        };
+        Verdict { rule, held: Some(true), text, ops: Vec::new() }
+    }
+
+    /// The reason why a guarantee without a violation does not count as held, if there is one.
+    fn why_undecided(&self, total: &Checked) -> Option<String> {
+        let answered = total.answered;
+        if !total.is_proven {
+            Some("the checkers could not prove a round legal".into())
+        } else if answered == 0 {
+            Some("no operation is checked yet".into())
+        } else if self.waiting > 0 || self.is_silent {
+            Some(format!("held for {answered} operations; the check waits for responses"))
+        } else {
+            None
         }
     }
 }

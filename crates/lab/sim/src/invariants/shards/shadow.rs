@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    rules::{Model, SHARD_SERVICE, SHARD_SET},
+    rules::{LockOwner, Model, SHARD_SERVICE, SHARD_SET},
     table::{describe_member, describe_shard},
 };
 use crate::invariants::{
@@ -101,7 +101,11 @@ impl Shards {
                 let lock = lock_event(change).lock.unwrap_or_default();
                 match lock.holder {
                     Some(holder) => {
-                        model.locks.insert(lock.name, (holder.session_id, holder.fencing_token))
+                        let owner = LockOwner {
+                            session_id: holder.session_id,
+                            fencing_token: holder.fencing_token,
+                        };
+                        model.locks.insert(lock.name, owner)
                     }
                     None => model.locks.remove(&lock.name),
                 };
