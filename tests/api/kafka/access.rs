@@ -5,7 +5,10 @@ use std::{fs, sync::Arc, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate::testing::Cluster;
 use quorate_jwt::testing::TestIssuer;
-use quorate_net::{client_config, scram::Hash};
+use quorate_net::{
+    client_config,
+    scram::{ClientExchange, Hash},
+};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -237,7 +240,8 @@ async fn scram_proves_a_token_to_both_sides_and_the_login_ends_with_its_user() {
         let (salt, last) =
             (STANDARD.decode(&parts[1][2..]).unwrap(), format!("c=biws,{}", parts[0]));
         let message = format!("n=web,r=abc,{challenge},{last}");
-        let (proof, signature) = hash.prove(password.as_bytes(), &salt, message.as_bytes());
+        let ClientExchange { proof, server_signature: signature } =
+            hash.prove(password.as_bytes(), &salt, message.as_bytes());
         let last = format!("{last},p={}", STANDARD.encode(proof));
         let answer = kafka.call(SASL_AUTHENTICATE, json!(last)).await;
         assert!(answer[0] == 0 || answer[1].to_string().contains("user's name"), "{answer}");

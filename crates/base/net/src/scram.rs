@@ -25,6 +25,23 @@ pub enum Hash {
     Sha512,
 }
 
+/// The keys that are derived from a password (RFC 5802 §3).
+struct Keys {
+    client_key: Vec<u8>,
+    /// The hash of `client_key`. The server stores only this, so its data yields no proof.
+    stored_key: Vec<u8>,
+    server_key: Vec<u8>,
+}
+
+/// What a client computes for one exchange.
+#[derive(Clone, Debug)]
+pub struct ClientExchange {
+    /// ClientProof, which the client sends.
+    pub proof: Vec<u8>,
+    /// ServerSignature, which the client expects in the response.
+    pub server_signature: Vec<u8>,
+}
+
 impl Hash {
     fn hmac(self) -> hmac::Algorithm {
         if self == Self::Sha256 { hmac::HMAC_SHA256 } else { hmac::HMAC_SHA512 }
@@ -38,21 +55,27 @@ impl Hash {
         digest::digest(self.hmac().digest_algorithm(), data).as_ref().to_vec()
     }
 
-    /// ClientKey and ServerKey (RFC 5802 §3). A token is ASCII, so SASLprep does not change it.
-    fn keys(self, password: &[u8], salt: &[u8]) -> [Vec<u8>; 2] {
+    /// Derives the keys of a password. A token is ASCII, so SASLprep does not change it.
+    fn keys(self, password: &[u8], salt: &[u8]) -> Keys {
         let (algorithm, mut salted) = match self {
             Self::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, vec![0; 32]),
             Self::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, vec![0; 64]),
         };
         pbkdf2::derive(algorithm, ITERATIONS, salt, password, &mut salted);
-        [b"Client Key", b"Server Key"].map(|name| self.sign(&salted, name))
+        let client_key = self.sign(&salted, b"Client Key");
+        let stored_key = self.digest(&client_key);
+        let server_key = self.sign(&salted, b"Server Key");
+        Keys { client_key, stored_key, server_key }
     }
 
     /// A client's side: its ClientProof for an AuthMessage, and the ServerSignature that it expects.
     #[must_use]
-    pub fn prove(self, password: &[u8], salt: &[u8], message: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let [client, server] = self.keys(password, salt);
-        (xor(&client, &self.sign(&self.digest(&client), message)), self.sign(&server, message))
+    pub fn prove(self, password: &[u8], salt: &[u8], message: &[u8]) -> ClientExchange {
+        let keys = self.keys(password, salt);
+        let client_signature = self.sign(&keys.stored_key, message);
+        let proof = xor(&keys.client_key, &client_signature);
+        let server_signature = self.sign(&keys.server_key, message);
+        ClientExchange { proof, server_signature }
     }
 }
 
@@ -84,15 +107,15 @@ impl Proof<'_> {
 
 /// What the cluster stores to verify proofs of a password.
 pub(crate) fn verifier(password: &[u8], salt: &[u8]) -> ScramVerifier {
-    let [client, server] = Hash::Sha256.keys(password, salt);
-    let [client_512, server_512] = Hash::Sha512.keys(password, salt);
+    let sha256 = Hash::Sha256.keys(password, salt);
+    let sha512 = Hash::Sha512.keys(password, salt);
     ScramVerifier {
         salt: salt.to_vec().into(),
         iterations: ITERATIONS.get(),
-        stored_key: Hash::Sha256.digest(&client).into(),
-        server_key: server.into(),
-        stored_key_512: Hash::Sha512.digest(&client_512).into(),
-        server_key_512: server_512.into(),
+        stored_key: sha256.stored_key.into(),
+        server_key: sha256.server_key.into(),
+        stored_key_512: sha512.stored_key.into(),
+        server_key_512: sha512.server_key.into(),
     }
 }
 
@@ -123,9 +146,9 @@ mod tests {
     fn a_proof_holds_only_for_its_password_and_its_message() {
         let [own, other] = [b"one", b"two"].map(|password| verifier(password, SALT));
         for hash in [Hash::Sha256, Hash::Sha512] {
-            let (bytes, signature) = hash.prove(b"one", SALT, b"nonce");
-            let proof = Proof { hash, message: b"nonce", proof: &bytes };
-            assert_eq!(proof.verify(&own), Some(signature));
+            let exchange = hash.prove(b"one", SALT, b"nonce");
+            let proof = Proof { hash, message: b"nonce", proof: &exchange.proof };
+            assert_eq!(proof.verify(&own), Some(exchange.server_signature));
             assert_eq!(proof.verify(&other), None);
             assert_eq!(Proof { message: b"replayed", ..proof }.verify(&own), None);
             assert_eq!(Proof { proof: &[], ..proof }.verify(&ScramVerifier::default()), None);
