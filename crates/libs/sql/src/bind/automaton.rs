@@ -15,7 +15,7 @@ use crate::rewrite::build::intern;
 
 /// The uses of variables, with quantifiers unrolled.
 const MAX_POSITIONS: usize = 2_000;
-/// The successor that completes a match. Those just below it stand for unfinished loops.
+/// The successor that completes a match. It is no index of a position.
 const ACCEPT: usize = usize::MAX;
 
 pub(super) fn compile(pattern: &Choice, budget: &mut Budget) -> Result<Automaton> {
@@ -33,10 +33,19 @@ pub(super) fn compile(pattern: &Choice, budget: &mut Budget) -> Result<Automaton
             position.accepts = true;
         }
     }
-    let is_variable = |factor: &Factor| matches!(factor.primary, Primary::Variable(_));
-    let is_simple = matches!(&pattern[..], [sequence] if sequence.iter().all(is_variable))
-        && positions.iter().all(|position| !position.accepts || position.next.is_empty());
+    let is_simple = is_plain_sequence(pattern) && positions.iter().all(stops_at_match);
     Ok(Automaton { text: show(pattern), variables, first, positions, is_simple })
+}
+
+/// Whether the pattern is one sequence of variables, without alternatives or groups.
+fn is_plain_sequence(pattern: &Choice) -> bool {
+    let [sequence] = &pattern[..] else { return false };
+    sequence.iter().all(|factor| matches!(factor.primary, Primary::Variable(_)))
+}
+
+/// Whether a match at this position is final. After a greedy quantifier, it could still grow.
+fn stops_at_match(position: &Position) -> bool {
+    !position.accepts || position.next.is_empty()
 }
 
 fn may_be_empty(choice: &Choice) -> bool {
@@ -87,39 +96,68 @@ impl Builder<'_> {
         Ok(first)
     }
 
+    /// Unrolls a quantifier from its end: `A{2,4}` is `A A (A A?)?`, and `A{2,}` is `A A+`.
     fn factor(&mut self, factor: &Factor, next: &[usize]) -> Result<Vec<usize>> {
-        let Factor { span, mut least, most, reluctant, .. } = *factor;
+        let Factor { span, least, most, .. } = *factor;
         if most != Some(1) && has_empty_body(factor) {
             return fail(span, "a repeated group can match zero rows; write (A | B)* for (A? B?)*");
         }
-        let or_leave = |builder: &mut Self, again: &[usize]| {
-            builder.joined(if reluctant { [next, again] } else { [again, next] }, span)
+        let mut first = match most {
+            Some(most) => self.optional_copies(factor, most.saturating_sub(least), next)?,
+            None => self.repetition(factor, next)?,
         };
-        let mut first = next.to_vec();
-        if let Some(most) = most {
-            for _ in least..most {
-                let again = self.primary(factor, &first)?;
-                first = or_leave(self, &again)?;
-            }
-        } else {
-            // The body's successors are known only once it is built, so `back` stands for them
-            // until then.
-            self.loops += 1;
-            let start = self.positions.len();
-            let back = ACCEPT - self.loops;
-            let again = self.primary(factor, &[back])?;
-            let after = or_leave(self, &again)?;
-            for index in start..self.positions.len() {
-                let old = self.positions[index].next.clone();
-                if let Some(at) = old.iter().position(|next| *next == back) {
-                    let rest = [&after, &old[at + 1..]].concat();
-                    self.positions[index].next = self.joined([&old[..at], &rest], span)?;
-                }
-            }
-            first = if least == 0 { after } else { again };
-            least = least.saturating_sub(1);
+        // The body of a loop is one of the required copies.
+        let required = if most.is_some() { least } else { least.saturating_sub(1) };
+        for _ in 0..required {
+            first = self.primary(factor, &first)?;
         }
-        (0..least).try_fold(first, |next, _| self.primary(factor, &next))
+        Ok(first)
+    }
+
+    /// Adds `count` copies of the body. Before each, the match may leave for `next`.
+    fn optional_copies(
+        &mut self,
+        factor: &Factor,
+        count: u64,
+        next: &[usize],
+    ) -> Result<Vec<usize>> {
+        let mut first = next.to_vec();
+        for _ in 0..count {
+            let body = self.primary(factor, &first)?;
+            first = self.enter_or_leave(factor, &body, next)?;
+        }
+        Ok(first)
+    }
+
+    /// Adds the body as a loop: `A*` if it is optional, otherwise `A+`.
+    fn repetition(&mut self, factor: &Factor, next: &[usize]) -> Result<Vec<usize>> {
+        // The body's successors include its own first positions, which are unknown until it is built.
+        // A placeholder stands for them. Each loop has its own, counted down from `ACCEPT`, so it
+        // collides with neither a position nor the placeholder of an enclosing loop.
+        self.loops += 1;
+        let placeholder = ACCEPT - self.loops;
+        let body_start = self.positions.len();
+        let body = self.primary(factor, &[placeholder])?;
+        let successors = self.enter_or_leave(factor, &body, next)?;
+        for index in body_start..self.positions.len() {
+            let old = self.positions[index].next.clone();
+            if let Some(at) = old.iter().position(|next| *next == placeholder) {
+                let rest = [&successors, &old[at + 1..]].concat();
+                self.positions[index].next = self.joined([&old[..at], &rest], factor.span)?;
+            }
+        }
+        Ok(if factor.least == 0 { successors } else { body })
+    }
+
+    /// A greedy quantifier tries its `body` first, and a reluctant one tries `next` first.
+    fn enter_or_leave(
+        &mut self,
+        factor: &Factor,
+        body: &[usize],
+        next: &[usize],
+    ) -> Result<Vec<usize>> {
+        let by_preference = if factor.reluctant { [next, body] } else { [body, next] };
+        self.joined(by_preference, factor.span)
     }
 
     fn primary(&mut self, factor: &Factor, next: &[usize]) -> Result<Vec<usize>> {
@@ -140,7 +178,8 @@ impl Builder<'_> {
         Ok(vec![self.positions.len() - 1])
     }
 
-    /// Both lists, without the repetitions that could only fail again.
+    /// Concatenates two lists of successors, and keeps the first occurrence of each position.
+    /// Backtracking reaches a second one only after the first has failed, so it would fail too.
     fn joined(&mut self, lists: [&[usize]; 2], span: Span) -> Result<Vec<usize>> {
         let mut all = lists.concat();
         self.budget.spend(all.len(), span)?;

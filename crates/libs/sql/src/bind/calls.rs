@@ -55,17 +55,38 @@ pub(super) fn operands(function: &Function) -> Result<Vec<&ast::Expr>> {
 
 /// The arguments of a call that takes no clauses.
 pub(super) fn arguments(function: &Function) -> Result<Vec<&ast::Expr>> {
-    let list = if let FunctionArguments::List(list) = &function.args { Some(list) } else { None };
-    let clause = (list.and_then(|list| list.clauses.first()).map(ToString::to_string))
-        .or(function.null_treatment.map(|nulls| nulls.to_string()))
-        .or(list.and_then(|list| list.duplicate_treatment).map(|treatment| treatment.to_string()))
-        .or(function.within_group.first().map(|_| "WITHIN GROUP".into()))
-        .or(function.filter.as_ref().map(|_| "FILTER".into()));
-    match clause {
+    match first_clause(function) {
         Some(clause) => {
             fail(function.name.span(), format!("{} does not support {clause}", name_of(function)))
         }
         None => operands(function),
+    }
+}
+
+/// The text that names a clause of the call, if it has any.
+fn first_clause(function: &Function) -> Option<String> {
+    let list = if let FunctionArguments::List(list) = &function.args { Some(list) } else { None };
+    if let Some(clause) = list.and_then(|list| list.clauses.first()) {
+        Some(clause.to_string())
+    } else if let Some(nulls) = function.null_treatment {
+        Some(nulls.to_string())
+    } else if let Some(duplicates) = list.and_then(|list| list.duplicate_treatment) {
+        Some(duplicates.to_string())
+    } else if !function.within_group.is_empty() {
+        Some("WITHIN GROUP".into())
+    } else if function.filter.is_some() {
+        Some("FILTER".into())
+    } else {
+        None
+    }
+}
+
+/// The error for a window function without OVER.
+fn missing_over(function: &Function, name: &str, span: Span) -> Result<Expr> {
+    if function.within_group.is_empty() {
+        fail(span, format!("expected OVER after {name}(..)"))
+    } else {
+        fail(span, format!("{name} with WITHIN GROUP is not supported; use COUNT with FILTER"))
     }
 }
 
@@ -78,7 +99,7 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// None for a scalar function.
+    /// Binds a call. Returns `None` for a scalar function, which the caller binds.
     pub(super) fn function(&mut self, function: &Function) -> Result<Option<Expr>> {
         let name = name_of(function);
         let span = function.name.span();
@@ -89,34 +110,13 @@ impl Scope<'_> {
         match name.as_str() {
             _ if AGGREGATES.contains(&name.as_str()) => self.aggregate(function, &name, span),
             _ if function.over.is_some() => self.window_function(function, &name, span),
-            _ if WINDOW_FUNCTIONS.contains(&name.as_str()) && !function.within_group.is_empty() => {
-                fail(
-                    span,
-                    format!("{name} with WITHIN GROUP is not supported; use COUNT with FILTER"),
-                )
-            }
-            _ if WINDOW_FUNCTIONS.contains(&name.as_str()) => {
-                fail(span, format!("expected OVER after {name}(..)"))
-            }
+            _ if WINDOW_FUNCTIONS.contains(&name.as_str()) => missing_over(function, &name, span),
             "EXISTS" => self.exists(&arguments(function)?, span),
             "GROUPING" | "GROUPING_ID" | "GROUP_ID" => {
                 self.grouping(&name, &arguments(function)?, span)
             }
-            "PROCTIME" => {
-                self.needs(
-                    Level::Clock,
-                    "PROCTIME()",
-                    "a SELECT or as a whole column of a source",
-                    span,
-                )?;
-                if !arguments(function)?.is_empty() || self.input.plan.updating {
-                    let message =
-                        "PROCTIME() takes no arguments, and needs an input that only inserts";
-                    return fail(span, message);
-                }
-                self.found.clock.get_or_insert(span);
-                Ok(column(self.input.names.len(), &Type::Timestamp))
-            }
+            "PROCTIME" => self.proctime(function, span),
+            // With arguments, it converts a text and does not read the clock.
             "UNIX_TIMESTAMP" if !operands(function).is_ok_and(|list| list.is_empty()) => {
                 return Ok(None);
             }
@@ -129,24 +129,39 @@ impl Scope<'_> {
             | "LOCALTIME"
             | "UNIX_TIMESTAMP" => self.clock(function, &name, span),
             "CURRENT_WATERMARK" => self.watermark(&arguments(function)?, span),
-            _ if GROUP_WINDOWS.contains(&stem) => {
-                let which = match suffix {
-                    "START" => WindowColumn::Start,
-                    "END" => WindowColumn::End,
-                    "ROWTIME" | "PROCTIME" => WindowColumn::Time,
-                    _ => {
-                        let message =
-                            format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME");
-                        return fail(span, message);
-                    }
-                };
-                self.needs(Level::Aggregates, &name, AFTER_GROUPING, span)?;
-                let (time, window) = self.time_and_window(function, stem)?;
-                self.defer(Deferred::Bound(time, window, which), &Type::Timestamp, span)
-            }
+            _ if GROUP_WINDOWS.contains(&stem) => self.group_window_bound(function, stem, suffix),
             _ => return Ok(None),
         }
         .map(Some)
+    }
+
+    fn proctime(&mut self, function: &Function, span: Span) -> Result<Expr> {
+        self.needs(Level::Clock, "PROCTIME()", "a SELECT or as a whole column of a source", span)?;
+        if !arguments(function)?.is_empty() || self.input.plan.updating {
+            let message = "PROCTIME() takes no arguments, and needs an input that only inserts";
+            return fail(span, message);
+        }
+        self.found.clock.get_or_insert(span);
+        Ok(column(self.input.names.len(), &Type::Timestamp))
+    }
+
+    /// A call such as `TUMBLE_START(..)`, whose name has the parts `kind` and `suffix`.
+    fn group_window_bound(
+        &mut self,
+        function: &Function,
+        kind: &str,
+        suffix: &str,
+    ) -> Result<Expr> {
+        let span = function.name.span();
+        let bound = match suffix {
+            "START" => WindowColumn::Start,
+            "END" => WindowColumn::End,
+            "ROWTIME" | "PROCTIME" => WindowColumn::Time,
+            _ => return fail(span, format!("expected {kind}_START, {kind}_END or {kind}_ROWTIME")),
+        };
+        self.needs(Level::Aggregates, &name_of(function), AFTER_GROUPING, span)?;
+        let (time, window) = self.time_and_window(function, kind)?;
+        self.defer(Deferred::Bound(time, window, bound), &Type::Timestamp, span)
     }
 
     /// NOW() and its relatives.
@@ -215,10 +230,15 @@ impl Scope<'_> {
     pub(super) fn window(&mut self, function: &Ident, intervals: &[&ast::Expr]) -> Result<Window> {
         let kind = function.value.to_uppercase();
         // HOP and CUMULATE have a step before their size. For the others, one interval is both.
-        let last = usize::from(kind == "HOP" || kind == "CUMULATE");
+        let has_step = kind == "HOP" || kind == "CUMULATE";
+        let from_size = if has_step { &intervals[1..] } else { intervals };
         let step = self.interval(intervals[0], 1)?;
-        let size = self.interval(intervals[last], 1)?;
-        let offset = intervals.get(last + 1).map_or(Ok(0), |ast| self.interval(ast, i64::MIN))?;
+        let size = self.interval(from_size[0], 1)?;
+        // An offset may follow the size, and may be negative.
+        let offset = match from_size.get(1) {
+            Some(offset) => self.interval(offset, i64::MIN)?,
+            None => 0,
+        };
         if size > step * MAX_OVERLAP {
             return fail(
                 function.span,
@@ -232,7 +252,7 @@ impl Scope<'_> {
             _ if size % step == 0 => Window::Cumulate { step, size, offset },
             _ => {
                 return fail(
-                    position(intervals[last]),
+                    position(from_size[0]),
                     "expected a size that is a multiple of the step",
                 );
             }

@@ -27,13 +27,16 @@ const STRING_SHIFT: u8 = 4;
 /// Encoded values. Most keys fit into the head: they need no allocation, and compare as integers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Key {
+    /// The first `HEAD_BYTES`, padded with zeros. The words are big-endian, so they sort like the bytes.
     head: (u64, u64, u64),
+    /// The remaining bytes, if there are any.
     tail: Option<Box<[u8]>>,
 }
 
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        // This is only a fast path: the first word decides most comparisons.
         if self.head.0 != other.head.0 {
             return self.head.0.cmp(&other.head.0);
         }
@@ -90,12 +93,22 @@ impl KeyWriter {
         self
     }
 
-    /// The sign and length, then the significant bytes.
+    /// Writes a header byte with the sign and the length, then the significant bytes, big-endian.
+    ///
+    /// The header is `0x7f - length` for a negative number, and `0x80 + length` otherwise. So negative
+    /// numbers sort first, and a longer number sorts further from zero. Numbers with the same header
+    /// sort by their bytes in two's complement. For example, -257 is `7d fe ff`, -1 is `7f`, 0 is `80`,
+    /// and 256 is `82 01 00`.
     pub(super) fn int(&mut self, number: i64) -> &mut Self {
-        let length = 8 - (if number < 0 { !number } else { number }).leading_zeros() / 8;
-        self.0.push(if number < 0 { 0x7f - length } else { 0x80 + length } as u8);
+        // Leading bytes that only repeat the sign are omitted: 0xff if it is negative, otherwise 0.
+        let without_sign = if number < 0 { !number } else { number };
+        let length = 8 - without_sign.leading_zeros() / 8;
+        let header = if number < 0 { 0x7f - length } else { 0x80 + length };
+        self.0.push(header as u8);
+        // A copy of a fixed size is faster, so all eight bytes are written and the excess is cut off.
         let end = self.0.len() + length as usize;
-        self.0.extend_from_slice(&number.wrapping_shl(64 - 8 * length).to_be_bytes());
+        let left_aligned = number.wrapping_shl(64 - 8 * length);
+        self.0.extend_from_slice(&left_aligned.to_be_bytes());
         self.0.truncate(end);
         self
     }
@@ -106,14 +119,19 @@ impl KeyWriter {
             Value::Bool(truth) => return self.int(i64::from(*truth)),
             Value::Int(number) => return self.int(*number),
             Value::Double(number) => {
+                // The bits of a positive double sort like its value (IEEE 754).
                 let magnitude = number.abs().to_bits() as i64;
                 return self.int(if *number < 0.0 { -magnitude } else { magnitude });
             }
             Value::Decimal(number) => {
                 // All values of a type have its scale, and fit 128 bits.
                 let digits = number.unscaled().as_i128();
-                self.int((digits >> 64) as i64);
-                self.int(((digits >> 32) as u32).into()).int((digits as u32).into());
+                // The signed high part sorts first, and the two unsigned parts break ties. They have
+                // 32 bits each, because `int` would take 64 bits as signed.
+                let high = (digits >> 64) as i64;
+                let middle = i64::from((digits >> 32) as u32);
+                let low = i64::from(digits as u32);
+                self.int(high).int(middle).int(low);
             }
             Value::String(text) => {
                 self.0.extend(text.bytes().map(|byte| byte + STRING_SHIFT));
@@ -127,13 +145,16 @@ impl KeyWriter {
         self
     }
 
+    /// The key of what is written. The buffer stays unchanged, so more values can follow.
     pub(super) fn key(&mut self) -> Key {
         let length = self.0.len();
+        // Zeros fill the head. No value starts with 0, so a key sorts before its extensions.
         self.0.extend_from_slice(&[0; HEAD_BYTES]);
         let (words, _) = self.0[..HEAD_BYTES].as_chunks();
         let head = [0, 1, 2].map(|word| u64::from_be_bytes(words[word])).into();
         self.0.truncate(length);
-        Key { head, tail: (length > HEAD_BYTES).then(|| self.0[HEAD_BYTES..].into()) }
+        let tail = if length > HEAD_BYTES { Some(self.0[HEAD_BYTES..].into()) } else { None };
+        Key { head, tail }
     }
 
     /// A key above all that start with what is written.
@@ -219,10 +240,16 @@ impl Serialize for Value {
             Self::Bool(truth) => Stored::Bool(*truth),
             Self::Int(number) => Stored::Int(*number),
             Self::Double(number) => Stored::Double(*number),
-            Self::Decimal(number) => match number.unscaled().into_words() {
-                (high, low) if high == low >> 127 => Stored::Decimal(low, number.scale()),
-                (high, low) => Stored::WideSum(high, low, number.scale()),
-            },
+            Self::Decimal(number) => {
+                let (high, low) = number.unscaled().into_words();
+                // The shift is arithmetic: it yields the high half that only repeats the sign of `low`.
+                let fits_128_bits = high == low >> 127;
+                if fits_128_bits {
+                    Stored::Decimal(low, number.scale())
+                } else {
+                    Stored::WideSum(high, low, number.scale())
+                }
+            }
             Self::String(text) => Stored::String(Cow::Borrowed(text)),
             Self::List(values) => Stored::List(Cow::Borrowed(values)),
         }

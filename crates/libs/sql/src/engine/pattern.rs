@@ -10,7 +10,7 @@ use super::key::{Key, KeyWriter};
 use super::matcher::{Attempt, Matcher};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
 use crate::expr::{EvalError, TIMES};
-use crate::plan::{Pattern, Skip};
+use crate::plan::{Automaton, Pattern, Skip};
 use crate::value::{Row, Value};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -28,6 +28,21 @@ impl Weigh for Partition {
     }
 }
 
+/// Whether more rows may arrive.
+#[derive(Clone, Copy)]
+enum Input {
+    Open,
+    Ended,
+}
+
+/// What a change has done to a partition.
+struct Updated {
+    old_deadline: Time,
+    new_deadline: Time,
+    is_needed: bool,
+    result: Result<(), Stop>,
+}
+
 impl Partition {
     fn deadline(&self) -> Time {
         self.attempts.first().map_or(END, |attempt| attempt.deadline)
@@ -37,46 +52,60 @@ impl Partition {
         !self.attempts.is_empty() || !self.history.is_empty()
     }
 
-    /// Emits the matches of the first attempts that are decided, at the time `now`. If the input has
-    /// `ended`, all are.
+    /// Emits the matches of the first attempts that are decided, at the time `now`.
     fn emit(
         &mut self,
         matcher: &Matcher,
         now: Time,
-        ended: bool,
+        input: Input,
         out: &mut Out,
     ) -> Result<(), Stop> {
         let Pattern { automaton, skip, outputs, .. } = &matcher.pattern;
         let mut done = 0;
-        let mut resume = 0;
-        for Attempt { start, branches, found, .. } in &self.attempts {
-            if *start >= resume {
-                // As in Flink, the end of the input takes no rows back from a greedy quantifier.
-                if !branches.is_empty() && (!ended || automaton.is_simple && found.is_some()) {
-                    break;
-                } else if let Some(cells) = found {
-                    if let Skip::ToRegister(register) = skip {
-                        resume = resumed(&matcher.value(*register, cells)?, *start)?;
-                    }
-                    let mut row = self.keys.clone();
-                    for register in outputs {
-                        row.push(matcher.value(*register, cells)?);
-                    }
-                    row.push(Value::Int(now.min(*TIMES.end())));
-                    out.push(Change::insert(row))?;
-                }
+        // AFTER MATCH SKIP TO discards the attempts that start before this row.
+        let mut resume_row = 0;
+        for attempt in &self.attempts {
+            if attempt.start < resume_row {
+                done += 1;
+                continue;
+            }
+            if !is_decided(attempt, automaton, input) {
+                break;
             }
             done += 1;
+            let Some(cells) = &attempt.found else { continue };
+            if let Skip::ToRegister(register) = skip {
+                resume_row = skip_target(&matcher.value(*register, cells)?, attempt.start)?;
+            }
+            let mut row = self.keys.clone();
+            for register in outputs {
+                row.push(matcher.value(*register, cells)?);
+            }
+            row.push(Value::Int(now.min(*TIMES.end())));
+            out.push(Change::insert(row))?;
         }
         self.attempts.drain(..done);
         out.spend(1 + self.attempts.len() as u64)
     }
 }
 
-/// The row of SKIP TO FIRST or LAST, for a match that begins at `start`.
-fn resumed(number: &Value, start: i64) -> Result<i64, EvalError> {
-    let problem = match number {
-        Value::Int(number) if *number > start => return Ok(*number),
+/// Whether the result of an attempt is final.
+fn is_decided(attempt: &Attempt, automaton: &Automaton, input: Input) -> bool {
+    if attempt.branches.is_empty() {
+        return true;
+    }
+    // As in Flink, the end of the input takes no rows back from a greedy quantifier.
+    let needs_backtracking = automaton.is_simple && attempt.found.is_some();
+    match input {
+        Input::Open => false,
+        Input::Ended => !needs_backtracking,
+    }
+}
+
+/// The number of the row of SKIP TO FIRST or LAST, for a match that begins at `start`.
+fn skip_target(register: &Value, start: i64) -> Result<i64, EvalError> {
+    let problem = match register {
+        Value::Int(row_number) if *row_number > start => return Ok(*row_number),
         Value::Int(_) => "the first row of the match, which would match again",
         _ => "a variable without a row in the match",
     };
@@ -86,8 +115,9 @@ fn resumed(number: &Value, start: i64) -> Result<i64, EvalError> {
 pub(super) struct Recognizer {
     matcher: Matcher,
     arrivals: u64,
-    /// The number of the last row that has left `waiting`, and the time up to which all have.
-    number: i64,
+    /// The number of the last row that has left `waiting`.
+    last_row_number: i64,
+    /// The time up to which all rows have left `waiting`.
     now: Time,
     /// By time, the other sort keys, and arrival.
     waiting: State<(Time, Key, u64), Row>,
@@ -102,7 +132,7 @@ impl Recognizer {
         Self {
             matcher: Matcher::new(pattern),
             arrivals: 0,
-            number: 0,
+            last_row_number: 0,
             now: Time::MIN,
             waiting: State::default(),
             partitions: State::default(),
@@ -118,36 +148,37 @@ impl Recognizer {
         out: &mut Out,
         change: impl FnOnce(&mut Matcher, &mut Partition, &mut Out) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
-        let mut before = END;
-        let mut after = END;
-        let mut is_needed = false;
-        let mut outcome = Ok(());
+        let mut updated = None;
         self.partitions.update(key.clone(), |stored| {
             let mut new = Partition::default();
             let partition = stored.unwrap_or(&mut new);
-            before = partition.deadline();
-            outcome = change(&mut self.matcher, partition, out)
-                .and_then(|()| partition.emit(&self.matcher, self.now, false, out));
-            after = partition.deadline();
-            is_needed = partition.is_needed();
-            new.is_needed().then_some(new)
+            let old_deadline = partition.deadline();
+            let result = change(&mut self.matcher, partition, out)
+                .and_then(|()| partition.emit(&self.matcher, self.now, Input::Open, out));
+            let new_deadline = partition.deadline();
+            let is_needed = partition.is_needed();
+            updated = Some(Updated { old_deadline, new_deadline, is_needed, result });
+            // The returned partition is inserted. A stored one has changed in place, and `new` is empty.
+            if new.is_needed() { Some(new) } else { None }
         });
+        let Updated { old_deadline, new_deadline, is_needed, result } =
+            updated.expect("`State::update` always calls its closure");
         if !is_needed {
             self.partitions.remove(&key);
         }
-        if before != after {
-            self.deadlines.remove(&(before, key.clone()));
-            if after != END {
-                self.deadlines.insert((after, key), ());
+        if old_deadline != new_deadline {
+            self.deadlines.remove(&(old_deadline, key.clone()));
+            if new_deadline != END {
+                self.deadlines.insert((new_deadline, key), ());
             }
         }
-        outcome
+        result
     }
 
     fn offer(&mut self, time: Time, row: Row, out: &mut Out) -> Result<(), Stop> {
-        self.number += 1;
+        self.last_row_number += 1;
         self.now = time;
-        let start = self.number;
+        let start = self.last_row_number;
         out.handle(row.as_slice().heap_bytes())?;
         let key = self.writer.of(&row, &self.matcher.pattern.partition).key();
         self.update(key, out, |matcher, partition, out| {
@@ -187,15 +218,19 @@ impl Stage for Recognizer {
     }
 
     fn watermark(&mut self, watermark: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
-        let next = self.waiting.range(..).next().map_or(END, |((time, ..), _)| *time);
+        // Each call handles the earliest deadline, row or partition; `None` asks for another call.
+        let next_row_time = self.waiting.range(..).next().map_or(END, |((time, ..), _)| *time);
         if let Some(((deadline, key), ())) =
-            self.deadlines.pop_if(|timer| timer.0 <= next.min(watermark))
+            self.deadlines.pop_if(|(deadline, _)| *deadline <= next_row_time.min(watermark))
         {
+            // A deadline precedes a row of the same time, because WITHIN excludes that row.
             self.expire(deadline, key, out)?;
-        } else if let Some(((time, ..), row)) = self.waiting.pop_if(|_| next < watermark) {
+        } else if let Some(((time, ..), row)) = self.waiting.pop_if(|_| next_row_time < watermark) {
+            // The watermark has passed the row, so no row can still arrive that sorts before it.
             self.offer(time, row, out)?;
         } else if let Some((_, mut partition)) = self.partitions.pop_if(|_| watermark == END) {
-            partition.emit(&self.matcher, self.now, true, out)?;
+            // The input has ended and all rows are handled, so the open attempts end too.
+            partition.emit(&self.matcher, self.now, Input::Ended, out)?;
         } else {
             self.now = watermark;
             return Ok(Some(held_back(watermark, 0)));
@@ -207,7 +242,7 @@ impl Stage for Recognizer {
 impl Stateful for Recognizer {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
         visit(&mut self.arrivals);
-        visit(&mut self.number);
+        visit(&mut self.last_row_number);
         visit(&mut self.now);
         visit(&mut self.waiting);
         visit(&mut self.partitions);
