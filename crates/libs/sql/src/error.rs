@@ -20,6 +20,8 @@ pub struct SqlError {
     pub message: String,
     /// The source or view that the catalog lacks, if that is the error.
     pub missing: Option<Box<str>>,
+    /// The name that this statement uses as a column, or as the table of one, if it is unknown.
+    pub unknown_column: Option<Box<str>>,
     /// The kind of mistake, for callers that add advice of their own.
     pub kind: SqlErrorKind,
 }
@@ -67,6 +69,7 @@ impl SqlError {
             column: span.start.column as u32,
             message: message.into(),
             missing: None,
+            unknown_column: None,
             kind: SqlErrorKind::Other,
         }
     }
@@ -82,7 +85,7 @@ impl SqlError {
     /// Supplies the position if there is none: `sqlparser` has no span for some nodes.
     pub(crate) fn or_at(self, span: Span) -> Self {
         if self.line == 0 {
-            Self { missing: self.missing, kind: self.kind, ..Self::at(span, self.message) }
+            Self { line: span.start.line as u32, column: span.start.column as u32, ..self }
         } else {
             self
         }

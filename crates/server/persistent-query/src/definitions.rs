@@ -415,7 +415,14 @@ pub fn stored_view(definition: &Definition) -> StoredView {
 /// An error that concerns the whole statement.
 #[must_use]
 pub const fn at_start(message: String) -> SqlError {
-    SqlError { line: 1, column: 1, message, missing: None, kind: SqlErrorKind::Other }
+    SqlError {
+        line: 1,
+        column: 1,
+        message,
+        missing: None,
+        unknown_column: None,
+        kind: SqlErrorKind::Other,
+    }
 }
 
 /// The kind of an object in the protocol.

@@ -61,7 +61,14 @@ pub(crate) fn error_at(sql: &str, key: &str, message: String) -> SqlError {
     let before = &sql[..sql.find(&format!("'{key}'")).unwrap_or(0)];
     let column = before.chars().rev().take_while(|&c| c != '\n').count() as u32 + 1;
     let line = before.split('\n').count() as u32;
-    SqlError { line, column, message, missing: None, kind: SqlErrorKind::Other }
+    SqlError {
+        line,
+        column,
+        message,
+        missing: None,
+        unknown_column: None,
+        kind: SqlErrorKind::Other,
+    }
 }
 
 /// The limits of a query. Unless it is set, that of the memory grows with that of the state.

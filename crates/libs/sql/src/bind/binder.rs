@@ -197,7 +197,7 @@ impl<'a> Binder<'a> {
                 _ => fail(name.span, "expected a source or view"),
             }
         });
-        // Positions in the text of a definition mean nothing in this statement.
+        // Positions and unknown columns in the text of a definition mean nothing in this statement.
         let relation = relation.map_err(|SqlError { message, missing, kind, .. }| SqlError {
             missing,
             kind,
@@ -395,13 +395,12 @@ impl<'a> Binder<'a> {
 
 /// Explains the error for a name of an enclosing query, in a part of a subquery that does not see it.
 fn out_of_reach(mut error: SqlError, outer: Option<&Outer<'_>>) -> SqlError {
-    let name = ["unknown column `", "unknown table or column `"]
-        .iter()
-        .find_map(|start| error.message.strip_prefix(start)?.split('`').next().map(Ident::new));
+    let Some(name) = error.unknown_column.as_deref().map(Ident::new) else { return error };
+    // With a path of two parts, `knows` looks for the name among both columns and tables.
+    let path = [name.clone(), name.clone()];
     let mut around = std::iter::successors(outer, |level| level.parent);
-    if let Some(name) =
-        name.filter(|name| around.any(|level| level.input.knows(&[name.clone(), name.clone()])))
-    {
+    if around.any(|level| level.input.knows(&path)) {
+        error.unknown_column = None;
         error.kind = SqlErrorKind::Other;
         error.message = format!(
             "`{name}` of the enclosing query is not supported in FROM, WITH or a set operation of a \

@@ -253,7 +253,9 @@ pub(super) fn unknown<'a, T>(
     hint.extend(metadata);
     let message = format!("unknown {what} `{}`{hint}", name.value);
     let kind = if what == "column" { SqlErrorKind::UnknownColumn } else { SqlErrorKind::Other };
-    Err(SqlError { kind, ..SqlError::at(name.span, message) })
+    let is_column = matches!(what, "column" | "table or column");
+    let unknown_column = if is_column { Some(name.value.as_str().into()) } else { None };
+    Err(SqlError { unknown_column, kind, ..SqlError::at(name.span, message) })
 }
 
 /// The error for a source or view that is not among the candidates.
