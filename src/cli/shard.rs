@@ -143,9 +143,11 @@ impl ShardsCommand {
                 show.answer(&all, |all| list_table(all).into())
             }
             Self::Describe { set, all, stale } => {
-                describe(context, &read(context, set, stale).await?, all)
+                describe(context, &fetch_set(context, set, stale).await?, all)
             }
-            Self::Locate { set, key } => locate(context, &read(context, set, false).await?, &key),
+            Self::Locate { set, key } => {
+                locate(context, &fetch_set(context, set, false).await?, &key)
+            }
             Self::Watch { set } => watch(context, set).await,
             Self::Pin { set, shard, instance } => pin(context, set, shard, instance).await,
             Self::Unpin { set, shard } => pin(context, set, shard, String::new()).await,
@@ -208,7 +210,11 @@ async fn pin(
 }
 
 /// A set with all pages of its shards. Later pages may show later changes.
-async fn read(context: &Context, name: String, stale: bool) -> Result<DescribeResponse, Error> {
+async fn fetch_set(
+    context: &Context,
+    name: String,
+    stale: bool,
+) -> Result<DescribeResponse, Error> {
     let shards = context.client.shards();
     let request = |first_shard| DescribeRequest { name: name.clone(), stale, first_shard };
     let mut all = shards.describe(request(0)).await?;
@@ -228,12 +234,12 @@ fn list_table(all: &ListResponse) -> Table {
     let statuses: BTreeMap<_, _> =
         all.sets.iter().map(|set| &set.name).zip(&all.statuses).collect();
     let status =
-        |set: &ShardSet| statuses.get(&set.name).map_or("-".to_owned(), |found| lacks(found));
+        |set: &ShardSet| statuses.get(&set.name).map_or("-".to_owned(), |found| status_text(found));
     sets_table(&all.sets, Some(&status))
 }
 
 /// What a set lacks, with one of its errors.
-fn lacks(status: &SetStatus) -> String {
+fn status_text(status: &SetStatus) -> String {
     let counts = [
         (status.unowned_count, "without an owner"),
         (status.loading_count, "loading"),
@@ -244,12 +250,12 @@ fn lacks(status: &SetStatus) -> String {
     let parts: Vec<_> = parts.map(|(count, what)| format!("{count} {what}")).collect();
     match &status.failure {
         _ if parts.is_empty() => "ok".to_owned(),
-        Some(failure) => format!("{}; {}", parts.join(", "), explain(failure)),
+        Some(failure) => format!("{}; {}", parts.join(", "), failure_text(failure)),
         None => parts.join(", "),
     }
 }
 
-fn explain(LoadFailure { shard, instance_id, error, .. }: &LoadFailure) -> String {
+fn failure_text(LoadFailure { shard, instance_id, error, .. }: &LoadFailure) -> String {
     printable(&format!("{instance_id} could not load shard {shard}: {error}"))
 }
 
@@ -271,7 +277,7 @@ fn sets_table(sets: &[ShardSet], status: Option<&dyn Fn(&ShardSet) -> String>) -
 }
 
 /// `STATE_OWNED` as `owned`.
-fn word(state: &str) -> String {
+fn state_label(state: &str) -> String {
     state.trim_start_matches("STATE_").to_lowercase()
 }
 
@@ -280,7 +286,7 @@ fn shard_state(shard: &Shard) -> String {
     match (shard.state(), shard.load()) {
         (State::Owned, Load::Loading) => "loading".to_owned(),
         (State::Owned, Load::Failed) => "failed".to_owned(),
-        (state, _) => word(state.as_str_name()),
+        (state, _) => state_label(state.as_str_name()),
     }
 }
 
@@ -290,7 +296,7 @@ fn member_state(member: &Member) -> String {
     match (&member.failure, member.excluded_until) {
         (_, Some(_)) if is_healthy => "excluded".to_owned(),
         (Some(_), None) if is_healthy => "on trial".to_owned(),
-        _ => word(member.state().as_str_name()),
+        _ => state_label(member.state().as_str_name()),
     }
 }
 
@@ -346,9 +352,12 @@ fn members_table(found: &DescribeResponse) -> Table {
         counts.entry(&shard.owner).or_default().owned += 1;
         counts.entry(&shard.next).or_default().incoming += 1;
     }
-    let failures = found.shards.iter().filter_map(|shard| shard.failure.as_ref());
-    let failures: BTreeMap<_, _> =
-        failures.map(|failure| (&failure.instance_id, failure)).collect();
+    let shard_failures: BTreeMap<_, _> = found
+        .shards
+        .iter()
+        .filter_map(|shard| shard.failure.as_ref())
+        .map(|failure| (&failure.instance_id, failure))
+        .collect();
     let mut table = Table::new(&[
         "MEMBER", "ADDRESS", "ZONE", "WEIGHT", "STATE", "SHARDS", "SHARE", "INCOMING", "SINCE",
         "ERROR",
@@ -357,10 +366,15 @@ fn members_table(found: &DescribeResponse) -> Table {
         let ShardCounts { owned, incoming } =
             counts.get(member.instance_id.as_str()).copied().unwrap_or_default();
         let failure =
-            member.failure.as_ref().or_else(|| failures.get(&member.instance_id).copied());
-        let until =
-            member.excluded_until.map(|until| format!("; next trial at {}", time(Some(&until))));
-        let until = until.unwrap_or_default();
+            member.failure.as_ref().or_else(|| shard_failures.get(&member.instance_id).copied());
+        let next_trial = match &member.excluded_until {
+            Some(until) => format!("; next trial at {}", time(Some(until))),
+            None => String::new(),
+        };
+        let error = match failure {
+            Some(failure) => format!("{}{next_trial}", failure_text(failure)),
+            None => String::new(),
+        };
         table.row([
             printable(&member.instance_id).into(),
             printable(&member.address).into(),
@@ -371,10 +385,7 @@ fn members_table(found: &DescribeResponse) -> Table {
             format!("{:.1}%", f64::from(owned) * 100.0 / found.shards.len() as f64).into(),
             incoming.into(),
             time(member.state_time.as_ref()).into(),
-            optional(
-                &failure.map(|failure| format!("{}{until}", explain(failure))).unwrap_or_default(),
-            )
-            .into(),
+            optional(&error).into(),
         ]);
     }
     table
@@ -389,7 +400,7 @@ fn shards_table(shards: &[&Shard]) -> Table {
         .column("NEXT", |shard| optional(&shard.next))
         .column("PIN", |shard| optional(&shard.pin))
         .column("SINCE", |shard| time(shard.state_time.as_ref()))
-        .column("ERROR", |shard| shard.failure.as_ref().map_or("-".to_owned(), explain))
+        .column("ERROR", |shard| shard.failure.as_ref().map_or("-".to_owned(), failure_text))
         .into()
 }
 
@@ -429,18 +440,21 @@ fn locate(context: &Context, found: &DescribeResponse, key: &str) -> Result<(), 
 
 async fn watch(context: &Context, set: String) -> Result<(), Error> {
     let mut watch = context.client.shards().watch(set);
-    let mut breaks = 0;
+    let mut reported_breaks = 0;
     loop {
         let update = watch.next().await?;
         let revision = update.revision.value();
         let caught_up = update.is_snapshot;
-        if caught_up && std::mem::replace(&mut breaks, watch.breaks()) < watch.breaks() {
-            say("connection lost, resumed with a new snapshot");
+        if caught_up {
+            if watch.breaks() > reported_breaks {
+                say("connection lost, resumed with a new snapshot");
+            }
+            reported_breaks = watch.breaks();
         }
         let response =
             WatchResponse { events: update.events, revision, caught_up, fell_behind: false };
         context.show.message(&response, |response| {
-            let lines = response.events.iter().filter_map(change);
+            let lines = response.events.iter().filter_map(event_line);
             Shown::Lines(lines.map(|line| format!("{revision}  {line}")).collect())
         })?;
         if caught_up {
@@ -449,7 +463,7 @@ async fn watch(context: &Context, set: String) -> Result<(), Error> {
     }
 }
 
-fn change(event: &ShardEvent) -> Option<String> {
+fn event_line(event: &ShardEvent) -> Option<String> {
     let part = |label: &str, value: &str| match value {
         "" => String::new(),
         value => format!("  {label}{}", printable(value)),
@@ -463,16 +477,16 @@ fn change(event: &ShardEvent) -> Option<String> {
             part("", &member.address),
             part("error ", member.failure.as_ref().map_or("", |failure| &failure.error)),
         ),
-        Change::Shard(shard) => format!(
-            "shard {}  {}{}  token {}{}{}{}",
-            shard.number,
-            shard_state(shard),
-            part("", &shard.owner),
-            id(shard.fencing_token),
-            part("next ", &shard.next),
-            part("pin ", &shard.pin),
-            part("error ", shard.failure.as_ref().map_or("", |failure| &failure.error)),
-        ),
+        Change::Shard(shard) => {
+            let number = shard.number;
+            let state = shard_state(shard);
+            let owner = part("", &shard.owner);
+            let token = id(shard.fencing_token);
+            let next = part("next ", &shard.next);
+            let pin = part("pin ", &shard.pin);
+            let error = part("error ", shard.failure.as_ref().map_or("", |failure| &failure.error));
+            format!("shard {number}  {state}{owner}  token {token}{next}{pin}{error}")
+        }
         Change::RemovedMember(instance) => format!("member {}  removed", printable(instance)),
         Change::Deleted(_) => "set deleted".to_owned(),
     })

@@ -27,7 +27,7 @@ pub(super) enum Action {
 
 /// The stream that a command names, or else its prefix.
 #[derive(Debug)]
-pub(super) struct Named {
+pub(super) struct Target {
     pub(super) stream: String,
     pub(super) prefix: String,
     pub(super) action: Action,
@@ -41,7 +41,7 @@ pub(super) struct Advice {
     pub(super) misses_all: bool,
 }
 
-impl Named {
+impl Target {
     pub(super) fn stream(stream: &str, action: Action) -> Self {
         Self { stream: stream.to_owned(), prefix: String::new(), action }
     }
@@ -109,7 +109,7 @@ impl Named {
     }
 
     /// Adds the advice to a command's result.
-    pub(super) async fn follow(
+    pub(super) async fn add_advice(
         &self,
         context: &Context,
         result: Result<(), Error>,

@@ -9,7 +9,7 @@ use crate::cli::{
     common::Prefix,
     context::Context,
     event::{
-        advice::{Action, Named, explain_group},
+        advice::{Action, Target, explain_group},
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
         defaults::{self, DefaultsArgs},
@@ -29,6 +29,102 @@ use quorate_proto::event::v1::{
     RecordedEvent, SubscribeRequest,
 };
 
+const READ_HELP: &str = "Examples:
+  quorate events read orders
+  quorate events read --type Created --tag customer:7
+  quorate events read orders --backwards --limit 1
+  quorate events read orders --from 15m
+
+A JSON payload is printed in \"data\", other text in \"data_text\", and binary data in \"data_base64\".";
+
+const SUBSCRIBE_HELP: &str = "Examples:
+  quorate events subscribe orders --from start
+  quorate events subscribe --prefix user- --deletions";
+
+const LIMITS_HELP: &str = "Examples:
+  quorate events limits orders --max-age 30d --max-count 1000000
+  quorate events limits orders --max-age none
+  quorate events limits prices --compact --compaction-lag 1h
+  quorate events limits orders
+  quorate events limits --prefix click- --max-age 7d
+  quorate events limits --prefix \"\"
+
+Limits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,
+the oldest events are deleted; this applies to existing events too. Versions and positions are
+never reused. Limits can be set before the first event.
+
+A stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose
+last limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The
+prefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that
+start with it.
+
+A new Kafka topic whose prefix has any limit does not copy the retention of `events topic-defaults`.
+To limit a topic with several partitions, use kafka-configs.sh.";
+
+const TRIM_HELP: &str = "Examples:
+  quorate events trim orders --before 1000
+  quorate events trim orders --before-position 250000
+
+The event at the given version or position is the first one that is kept. Reading earlier events
+then fails.";
+
+const CONSUME_HELP: &str = "Examples:
+  quorate events consume billing -- ./bill.sh
+  quorate events consume billing --concurrency 8 --time-limit 5m -- ./bill.sh
+  quorate events consume billing --limit 10
+
+CMD gets the payload on standard input, and the rest in QUORATE_EVENT_* variables. Exit code 0
+acknowledges the event, 65 parks it, and any other retries it; after 126 or 127, quorate exits too.
+The delivery is extended while CMD runs, and CMD is stopped if it is lost. SIGTERM finishes the
+current events. See docs/guides/scripts.md.
+
+Without CMD, an event is acknowledged once it is printed, or read from the pipe. It is not
+delivered again if the reader then fails.";
+
+const EXPORT_HELP: &str = "Examples:
+  quorate events export events.jsonl
+  quorate events export orders.jsonl --prefix order-
+  quorate events export - orders | gzip > orders.jsonl.gz
+  quorate events export --format cloudevents orders.jsonl orders
+
+Repeat the command to continue after an interruption, or to add the events since then. It fails
+if events were deleted before it could export them. FILE.checkpoint records how far it is.";
+
+const IMPORT_HELP: &str = "Examples:
+  quorate events import events.jsonl
+  quorate events import --format cloudevents received.jsonl orders
+
+Events keep their streams, order, ids and content. They get new versions, positions and record
+times, and the limits of streams are not copied; only a backup keeps all of these.
+
+Repeat the command to continue after an interruption: events that exist are not appended again, as
+long as they are retained.";
+
+const DELETE_HELP: &str = "Examples:
+  quorate events delete orders --all
+  quorate events delete orders --expect 1000
+
+A later append creates the stream again; its versions continue after the last one.
+The events stay in the members' files until `quorate events erase` removes them.";
+
+const REDACT_HELP: &str = "Example:
+  quorate events redact orders 17
+
+Its id, type, key, tags and times stay. The rest stays in the members' files until
+`quorate events erase` removes it.";
+
+const ERASE_HELP: &str = "Examples:
+  quorate events delete user-ada --all && quorate events erase user-ada
+  quorate events redact orders 17 && quorate events erase orders
+
+Events that the stream still has stay. The name of a deleted stream is erased too. The command
+waits for every member, also for one that is down; the erasure continues if it is interrupted.
+Backups, exports and the results of queries keep their copies; see docs/guides/event-erasure.md.";
+
+const ERASURE_HELP: &str = "Examples:
+  quorate events erasure 1
+  quorate events erasure 1 --until-done";
+
 /// `quorate events`.
 #[derive(Debug, Subcommand)]
 pub enum EventsCommand {
@@ -36,14 +132,10 @@ pub enum EventsCommand {
     #[command(after_help = append::HELP)]
     Append(AppendArgs),
     /// Print the existing events of a stream, or of all streams
-    #[command(
-        after_help = "Examples:\n  quorate events read orders\n  quorate events read --type Created --tag customer:7\n  quorate events read orders --backwards --limit 1\n  quorate events read orders --from 15m\n\nA JSON payload is printed in \"data\", other text in \"data_text\", and binary data in \"data_base64\"."
-    )]
+    #[command(after_help = READ_HELP)]
     Read(ReadArgs),
     /// Print the events of a stream, or of all streams, as they are appended
-    #[command(
-        after_help = "Examples:\n  quorate events subscribe orders --from start\n  quorate events subscribe --prefix user- --deletions"
-    )]
+    #[command(after_help = SUBSCRIBE_HELP)]
     Subscribe(SubscribeArgs),
     /// List the streams, and the topics that Kafka's clients have created
     #[command(after_help = "Example:\n  quorate events list --prefix order-")]
@@ -71,55 +163,37 @@ pub enum EventsCommand {
         stale: bool,
     },
     /// Show or set the retention limits of a stream, or of all streams with a prefix
-    #[command(
-        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it.\n\nA new Kafka topic whose prefix has any limit does not copy the retention of `events topic-defaults`.\nTo limit a topic with several partitions, use kafka-configs.sh."
-    )]
+    #[command(after_help = LIMITS_HELP)]
     Limits(LimitsArgs),
     /// Show or set the cluster's settings for Kafka's topics: automatic creation, partitions, retention
     #[command(after_help = defaults::HELP)]
     TopicDefaults(DefaultsArgs),
     /// Delete the oldest events of a stream
-    #[command(
-        after_help = "Examples:\n  quorate events trim orders --before 1000\n  quorate events trim orders --before-position 250000\n\nThe event at the given version or position is the first one that is kept. Reading earlier events\nthen fails."
-    )]
+    #[command(after_help = TRIM_HELP)]
     Trim(TrimArgs),
     /// Manage consumer groups, which share the work on events
     #[command(subcommand)]
     Groups(GroupsCommand),
     /// Run a command for each event of a consumer group, or print and acknowledge the events
-    #[command(
-        after_help = "Examples:\n  quorate events consume billing -- ./bill.sh\n  quorate events consume billing --concurrency 8 --time-limit 5m -- ./bill.sh\n  quorate events consume billing --limit 10\n\nCMD gets the payload on standard input, and the rest in QUORATE_EVENT_* variables. Exit code 0\nacknowledges the event, 65 parks it, and any other retries it; after 126 or 127, quorate exits too.\nThe delivery is extended while CMD runs, and CMD is stopped if it is lost. SIGTERM finishes the\ncurrent events. See docs/guides/scripts.md.\n\nWithout CMD, an event is acknowledged once it is printed, or read from the pipe. It is not\ndelivered again if the reader then fails."
-    )]
+    #[command(after_help = CONSUME_HELP)]
     Consume(ConsumeArgs),
     /// Save events to a file, as JSON lines
-    #[command(
-        after_help = "Examples:\n  quorate events export events.jsonl\n  quorate events export orders.jsonl --prefix order-\n  quorate events export - orders | gzip > orders.jsonl.gz\n  quorate events export --format cloudevents orders.jsonl orders\n\nRepeat the command to continue after an interruption, or to add the events since then. It fails\nif events were deleted before it could export them. FILE.checkpoint records how far it is."
-    )]
+    #[command(after_help = EXPORT_HELP)]
     Export(ExportArgs),
     /// Append the events of a file that `events export` wrote, or CloudEvents
-    #[command(
-        after_help = "Examples:\n  quorate events import events.jsonl\n  quorate events import --format cloudevents received.jsonl orders\n\nEvents keep their streams, order, ids and content. They get new versions, positions and record\ntimes, and the limits of streams are not copied; only a backup keeps all of these.\n\nRepeat the command to continue after an interruption: events that exist are not appended again, as\nlong as they are retained."
-    )]
+    #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Delete all events and limits of a stream
-    #[command(
-        after_help = "Examples:\n  quorate events delete orders --all\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nThe events stay in the members' files until `quorate events erase` removes them."
-    )]
+    #[command(after_help = DELETE_HELP)]
     Delete(DeleteArgs),
     /// Remove the data, metadata and headers of one event
-    #[command(
-        after_help = "Example:\n  quorate events redact orders 17\n\nIts id, type, key, tags and times stay. The rest stays in the members' files until\n`quorate events erase` removes it."
-    )]
+    #[command(after_help = REDACT_HELP)]
     Redact(RedactArgs),
     /// Remove deleted and redacted data of a stream from the files of all members
-    #[command(
-        after_help = "Examples:\n  quorate events delete user-ada --all && quorate events erase user-ada\n  quorate events redact orders 17 && quorate events erase orders\n\nEvents that the stream still has stay. The name of a deleted stream is erased too. The command\nwaits for every member, also for one that is down; the erasure continues if it is interrupted.\nBackups, exports and the results of queries keep their copies; see docs/guides/event-erasure.md."
-    )]
+    #[command(after_help = ERASE_HELP)]
     Erase(EraseArgs),
     /// Show how far an erasure is, and what it leaves alone
-    #[command(
-        after_help = "Examples:\n  quorate events erasure 1\n  quorate events erasure 1 --until-done"
-    )]
+    #[command(after_help = ERASURE_HELP)]
     Erasure(ErasureArgs),
 }
 
@@ -179,25 +253,28 @@ pub struct SubscribeArgs {
 
 impl EventsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let named = self.named();
-        match (self.execute(context).await, named) {
-            (result, Some(named)) => named.follow(context, result).await,
+        let target = self.target();
+        match (self.execute(context).await, target) {
+            (result, Some(target)) => target.add_advice(context, result).await,
             (Err(error), None) => Err(explain_group(context, error).await),
             (Ok(()), None) => Ok(()),
         }
     }
 
-    /// The streams of a command that ends by itself. The cluster refuses an append that misses a topic.
-    fn named(&self) -> Option<Named> {
+    /// The stream or prefix for which advice about Kafka's topics follows the command.
+    ///
+    /// `subscribe` may never end, so it prints its advice when it starts. `append` needs none,
+    /// because the cluster refuses an append that misses a topic's partitions.
+    fn target(&self) -> Option<Target> {
         Some(match self {
             Self::Read(ReadArgs { stream, filter, .. })
-            | Self::Export(ExportArgs { stream, filter, .. }) => filter.named(stream),
-            Self::Limits(args) => args.named()?,
-            Self::Trim(args) => Named::stream(&args.stream, Action::Trim),
-            Self::Delete(args) => Named::stream(&args.stream, Action::Delete),
+            | Self::Export(ExportArgs { stream, filter, .. }) => filter.target(stream),
+            Self::Limits(args) => args.target()?,
+            Self::Trim(args) => Target::stream(&args.stream, Action::Trim),
+            Self::Delete(args) => Target::stream(&args.stream, Action::Delete),
             Self::Describe { stream, .. }
             | Self::Redact(RedactArgs { stream, .. })
-            | Self::Erase(EraseArgs { stream, .. }) => Named::stream(stream, Action::Other),
+            | Self::Erase(EraseArgs { stream, .. }) => Target::stream(stream, Action::Other),
             _ => return None,
         })
     }
@@ -266,7 +343,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
     if deletions && show.format == OutputFormat::Csv {
         return Err(Error::Usage("--deletions has no CSV form; omit -o csv".to_owned()));
     }
-    let named = filter.named(&stream);
+    let target = filter.target(&stream);
     let request = SubscribeRequest {
         stream,
         from,
@@ -278,7 +355,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         ..Default::default()
     };
     let mut subscription = context.client.events().subscribe(request).await?;
-    named.note(context).await;
+    target.note(context).await;
     let mut markers = Markers::default();
     let mut left = limit;
     while let Some(mut response) = subscription.next().await? {
@@ -317,12 +394,12 @@ async fn streams(context: &Context, request: ListStreamsRequest) -> Result<(), E
     let ListStreamsRequest { prefix, deleted, stale, .. } = request.clone();
     // The removals serve projections, and are no part of this command's output.
     let all = ListStreamsResponse { removals: None, ..context.client.all_pages(request).await? };
-    let people = |all: &ListStreamsResponse| table(&all.streams).into();
+    let to_table = |all: &ListStreamsResponse| table(&all.streams).into();
     if deleted {
-        return context.show.answer(&all, people);
+        return context.show.answer(&all, to_table);
     }
     let topics = ListTopicsRequest { prefix, stale, ..Default::default() };
-    show_both(context, &all, !all.streams.is_empty(), people, topics).await
+    show_both(context, &all, !all.streams.is_empty(), to_table, topics).await
 }
 
 async fn describe(context: &Context, stream: String, stale: bool) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::event::advice::{Action, Named};
+use crate::cli::event::advice::{Action, Target};
 use quorate_proto::event::v1::EventFilter;
 
 /// Flags that select events.
@@ -21,9 +21,9 @@ pub(crate) struct FilterArgs {
 }
 
 impl FilterArgs {
-    /// What a command that reads `stream` with this filter names.
-    pub(super) fn named(&self, stream: &str) -> Named {
-        Named { prefix: self.prefix.clone(), ..Named::stream(stream, Action::Read) }
+    /// The target of a command that reads `stream` with this filter.
+    pub(super) fn target(&self, stream: &str) -> Target {
+        Target { prefix: self.prefix.clone(), ..Target::stream(stream, Action::Read) }
     }
 
     pub(crate) fn into_filters(self) -> Vec<EventFilter> {

@@ -244,7 +244,7 @@ fn strategy_name(strategy: Strategy) -> String {
 async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let Start { from, from_end, from_time } = args.from;
     let stream = args.stream.clone();
-    let advice = args.filter.named(&stream).advice(context).await?;
+    let advice = args.filter.target(&stream).advice(context).await?;
     // The group would wait indefinitely, and its stream cannot change.
     if let Some(advice) = advice.as_ref().filter(|advice| advice.misses_all)
         && is_missing(context, &stream).await

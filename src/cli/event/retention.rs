@@ -12,7 +12,7 @@ use crate::cli::{
     context::Context,
     event::{
         Expect,
-        advice::{Action, Named},
+        advice::{Action, Target},
         parse_expect,
     },
     output::{Cell, Table, counted, duration, optional, printable, say, time},
@@ -98,11 +98,11 @@ impl LimitsArgs {
         (change != StreamLimits::default()).then_some(change)
     }
 
-    pub(super) fn named(&self) -> Option<Named> {
+    pub(super) fn target(&self) -> Option<Target> {
         let (name, is_prefix) = self.of.split().ok()?;
         let (stream, prefix) =
             if is_prefix { (String::new(), name) } else { (name, String::new()) };
-        Some(Named { stream, prefix, action: Action::Limit })
+        Some(Target { stream, prefix, action: Action::Limit })
     }
 }
 
