@@ -45,7 +45,7 @@ pub use areas::{
     subscriber::{ServiceReader, ServiceState, Subscriber},
 };
 pub use auth::{
-    jwt::refresh::KeySource,
+    jwt::refresh::{KeyFetchError, KeySource},
     passwords::PasswordOptions,
     principal::{Bearer, Principal, Verified},
 };

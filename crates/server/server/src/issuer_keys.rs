@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::codegen::StdError;
 
-use quorate_api::{KeySource, Pending};
+use quorate_api::{KeyFetchError, KeySource, Pending};
 use quorate_jwt::{Address, DOCUMENT_BYTES_MAX, KeySet, TOKEN_BYTES_MAX, quoted, read_keys};
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::auth::v1::{Issuer, PublicKey};
@@ -129,10 +129,15 @@ impl KeyFetcher {
 }
 
 impl KeySource for KeyFetcher {
-    fn fetch<'a>(&'a self, issuer: &'a Issuer) -> Pending<'a, Result<Vec<PublicKey>, String>> {
+    fn fetch<'a>(
+        &'a self,
+        issuer: &'a Issuer,
+    ) -> Pending<'a, Result<Vec<PublicKey>, KeyFetchError>> {
         Box::pin(async {
-            let late = |_| format!("the issuer has not responded within {FETCH_TIMEOUT:?}");
-            timeout(FETCH_TIMEOUT, self.keys(issuer)).await.map_err(late)?
+            match timeout(FETCH_TIMEOUT, self.keys(issuer)).await {
+                Ok(fetched) => fetched.map_err(KeyFetchError::Failed),
+                Err(_) => Err(KeyFetchError::TimedOut(FETCH_TIMEOUT)),
+            }
         })
     }
 }

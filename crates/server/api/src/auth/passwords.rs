@@ -29,11 +29,11 @@ use quorate_types::{Duration, WeakMap, lock};
 /// How many hashes a node runs at once.
 const HASHES_MAX: usize = 2;
 
-/// The limits of an address, in the order of [`Counts`]: for one user, and for all users.
-const GUESSES: [GuessLimit; 2] = [
-    GuessLimit { burst: 10, cost: Duration::from_secs(3) },
-    GuessLimit { burst: 30, cost: Duration::from_secs(1) },
-];
+/// The limit of an address for one user.
+const USER_LIMIT: GuessLimit = GuessLimit { burst: 10, cost: Duration::from_secs(3) };
+
+/// The limit of an address for all users together.
+const ADDRESS_LIMIT: GuessLimit = GuessLimit { burst: 30, cost: Duration::from_secs(1) };
 
 /// How many counts of guesses, and how many right passwords a node remembers.
 const COUNTS_MAX: usize = 16_384;
@@ -57,8 +57,21 @@ pub struct PasswordOptions {
 /// An address, or the network of one of IPv6.
 type Source = Option<IpAddr>;
 
-/// The keys of the two counts of an attempt: with the hash of its user's name, and without.
-type Counts = [(Source, Option<u64>); 2];
+/// Names a count of wrong guesses. An attempt is charged to one of each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Counter {
+    User { from: Source, name_hash: u64 },
+    Address { from: Source },
+}
+
+impl Counter {
+    fn limit(self) -> GuessLimit {
+        match self {
+            Self::User { .. } => USER_LIMIT,
+            Self::Address { .. } => ADDRESS_LIMIT,
+        }
+    }
+}
 
 /// The hashes of a node.
 #[derive(Debug)]
@@ -70,7 +83,7 @@ pub(crate) struct Passwords {
     /// The addresses with calls in flight. Admission bounds the number of these.
     turns: WeakMap<Source, Turns<()>>,
     /// When each count is back at zero.
-    guesses: Mutex<Recent<(Source, Option<u64>), Instant>>,
+    guesses: Mutex<Recent<Counter, Instant>>,
     remembered: Mutex<Recent<[u8; 32], DerivedKey>>,
 }
 
@@ -105,22 +118,24 @@ impl Passwords {
     ) -> Result<Option<DerivedKey>, Refusal> {
         let from = from.map(network_of);
         let turn = self.turn(from).await;
-        let counts = [(from, Some(xxh3_64(user.as_bytes()))), (from, None)];
-        self.admit(counts)?;
+        let name_hash = xxh3_64(user.as_bytes());
+        let counters = [Counter::User { from, name_hash }, Counter::Address { from }];
+        self.admit(&counters)?;
         let stored = stored.unwrap_or(&self.decoy).clone();
         let fingerprint = password::fingerprint(text.as_bytes(), &stored);
         let remembered = lock(&self.remembered).get(&fingerprint).map(|(key, _)| *key);
         if remembered.is_some() {
             return Ok(remembered);
         }
-        self.count(counts, |until, cost| until + cost);
+        self.charge(&counters);
         let passwords = Arc::clone(self);
         let text = text.to_owned();
         let check = move || {
-            let key = Some(DerivedKey::of(text.as_bytes(), &stored))
-                .filter(|key| key.matches(&stored))?;
-            // The password is right, so its attempt is refunded.
-            passwords.count(counts, |until, cost| until.checked_sub(cost).unwrap_or(until));
+            let key = DerivedKey::of(text.as_bytes(), &stored);
+            if !key.matches(&stored) {
+                return None;
+            }
+            passwords.refund(&counters);
             lock(&passwords.remembered).insert(fingerprint, key, 1);
             Some(key)
         };
@@ -145,11 +160,16 @@ impl Passwords {
         result.await.map_err(|_| refusal(Reason::Internal, "the hash of the password was aborted"))
     }
 
-    fn admit(&self, counts: Counts) -> Result<(), Refusal> {
+    /// Refuses an attempt if one of its counters is at its limit.
+    fn admit(&self, counters: &[Counter]) -> Result<(), Refusal> {
         let guesses = lock(&self.guesses);
         let now = Instant::now();
-        for (key, GuessLimit { burst, cost }) in counts.iter().zip(GUESSES) {
-            if guesses.get(key).is_some_and(|(until, _)| *until > now + cost * (burst - 1)) {
+        for counter in counters {
+            let GuessLimit { burst, cost } = counter.limit();
+            // Each guess adds `cost` to a debt that time pays off (a leaky bucket). The debt may
+            // reach `burst * cost` with this attempt, so it must be one `cost` lower before it.
+            let debt_max = cost * (burst - 1);
+            if zero_time(&guesses, counter, now) > now + debt_max {
                 let message = format!("too many wrong passwords from this address: wait {cost:?}");
                 return Err(refusal(Reason::RateLimited, message));
             }
@@ -157,14 +177,31 @@ impl Passwords {
         Ok(())
     }
 
-    fn count(&self, counts: Counts, change: fn(Instant, Duration) -> Instant) {
+    /// Counts an attempt as a wrong guess.
+    fn charge(&self, counters: &[Counter]) {
         let mut guesses = lock(&self.guesses);
         let now = Instant::now();
-        for (key, GuessLimit { cost, .. }) in counts.into_iter().zip(GUESSES) {
-            let until = guesses.get(&key).map_or(now, |(until, _)| now.max(*until));
-            guesses.insert(key, change(until, cost), 1);
+        for counter in counters {
+            let charged = zero_time(&guesses, counter, now) + counter.limit().cost;
+            guesses.insert(*counter, charged, 1);
         }
     }
+
+    /// Undoes the charge of an attempt whose password was right.
+    fn refund(&self, counters: &[Counter]) {
+        let mut guesses = lock(&self.guesses);
+        let now = Instant::now();
+        for counter in counters {
+            let charged = zero_time(&guesses, counter, now);
+            let refunded = charged.checked_sub(counter.limit().cost).unwrap_or(charged);
+            guesses.insert(*counter, refunded, 1);
+        }
+    }
+}
+
+/// When a counter is back at zero; `now` if it already is.
+fn zero_time(guesses: &Recent<Counter, Instant>, counter: &Counter, now: Instant) -> Instant {
+    guesses.get(counter).map_or(now, |(until, _)| now.max(*until))
 }
 
 #[cfg(test)]
@@ -192,7 +229,7 @@ mod tests {
         }
         assert_eq!(attempt("10.0.0.1", "fourth", "guess").await, None);
         assert_eq!(attempt("10.0.0.2", "ada", "right").await, Some(true));
-        tokio::time::advance(GUESSES[0].cost).await;
+        tokio::time::advance(USER_LIMIT.cost).await;
         assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
     }
 }

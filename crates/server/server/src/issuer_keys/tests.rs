@@ -57,9 +57,16 @@ async fn a_wrong_response_of_an_issuer_gives_an_error_and_no_keys() {
         (200, &large, "at most 262144 bytes"),
     ] {
         server.respond(Some((status, body)));
-        let error = fetcher.fetch(&issuer).await.unwrap_err();
+        let error = fetcher.fetch(&issuer).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     let renamed = Issuer { url: format!("{}/", server.url()), ..issuer };
-    assert!(fetcher.fetch(&renamed).await.unwrap_err().contains("discovery names the issuer"));
+    assert!(
+        fetcher
+            .fetch(&renamed)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("discovery names the issuer")
+    );
 }

@@ -6,7 +6,7 @@
 
 use crate::{
     auth::{
-        admin::{changed, check_count, not_found},
+        admin::{check_count, finish_change, not_found},
         setup::{early_users, provide_admin_role},
         users::{PASSWORD, find, next_id, store},
     },
@@ -137,7 +137,7 @@ impl Command for ChangeAccount {
             store(buffer, Some(&old), Some(&UserRow { password, ..old.clone() }))?;
         }
         if !is_early {
-            return changed(buffer, Done {});
+            return finish_change(buffer, Done {});
         }
         // The native change has raised the version, but it must stay 0 until there is an
         // administrator.
@@ -220,7 +220,7 @@ fn enable(buffer: &mut WriteBuffer<'_>) -> Result<Option<Outcome>, Error> {
         return Err(invalid(message).into());
     }
     buffer.head.auth.mode = Mode::Enforce;
-    let outcome = changed(buffer, Done {});
+    let outcome = finish_change(buffer, Done {});
     // The audit log begins here, so it has no events of these users.
     let switch = if has_common_names { ", common names on" } else { "" };
     let detail = format!("users {}{switch}", list(users.iter().map(|user| &user.name)));

@@ -20,8 +20,8 @@ use quorate_proto::{
 /// The longest name of a user or role, without its namespace, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The outcome of a change of permissions. Rights that were read before it are outdated.
-pub(super) fn changed(
+/// Returns the outcome of a change of permissions, and marks the rights read before it as outdated.
+pub(super) fn finish_change(
     buffer: &mut WriteBuffer<'_>,
     response: impl Into<Outcome>,
 ) -> Result<Option<Outcome>, Error> {
@@ -90,7 +90,10 @@ pub(super) fn admit_to_namespace(
     if NamespaceRow::load(buffer, namespace.as_bytes())?.is_none() {
         return Err(not_found("namespace", namespace).into());
     }
-    if buffer.scan_prefix(key(&name[..=namespace.len()])).nth(limit - 1).transpose()?.is_none() {
+    let prefix = key(&format!("{namespace}/"));
+    // The namespace is full if it has a row number `limit`, so the scan ends there.
+    let is_full = buffer.scan_prefix(prefix).nth(limit - 1).transpose()?.is_some();
+    if !is_full {
         return Ok(());
     }
     let message = format!("namespace {namespace:?} has {limit} {what}, the limit: delete one");
@@ -102,7 +105,7 @@ pub(super) fn not_found(what: &str, name: &str) -> Refusal {
     refusal(Reason::AuthObjectNotFound, message).with(what, name)
 }
 
-pub(super) fn exists(what: &str, name: &str) -> Refusal {
+pub(super) fn already_exists(what: &str, name: &str) -> Refusal {
     let message = format!("{what} {name:?} exists: change it, or choose another name");
     refusal(Reason::AuthObjectExists, message).with(what, name)
 }
@@ -130,12 +133,22 @@ pub(crate) fn require_in_any_mode<'a>(requirement: Requirement<'a>, require: Req
     require(requirement);
 }
 
-/// Lists each change once. No share refuses a removal, so its event must not exceed what it removes.
+/// The detail of an audit event: `-item` for each removal, then `+item` for each addition.
+///
+/// Repetitions are omitted. No quota refuses a removal, so its event must not be larger than what it
+/// removes.
 pub(crate) fn changes_detail<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {
-    let removed = removed.iter().copied().flatten().map(|item| format!("-{item}"));
-    let all = removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}")));
-    let mut listed = BTreeSet::new();
-    list(all.filter(|change| listed.insert(change.clone())))
+    let removals = removed.iter().copied().flatten().map(|item| format!("-{item}"));
+    let additions = added.iter().copied().flatten().map(|item| format!("+{item}"));
+    let mut seen = BTreeSet::new();
+    let mut changes = Vec::new();
+    for change in removals.chain(additions) {
+        let is_new = seen.insert(change.clone());
+        if is_new {
+            changes.push(change);
+        }
+    }
+    list(changes.iter())
 }
 
 pub(crate) fn token_detail(response: &Answer) -> String {

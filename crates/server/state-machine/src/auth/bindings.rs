@@ -4,7 +4,9 @@
 //! role that is bound cannot be deleted. So a later user or role of that name inherits nothing.
 
 use crate::{
-    auth::admin::{changed, check_count, check_issuer, check_name, not_found, require_in_any_mode},
+    auth::admin::{
+        check_count, check_issuer, check_name, finish_change, not_found, require_in_any_mode,
+    },
     core::{
         CHECKED, Command, Disk, Error, Key, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
         Require, Requirement, Retry, Table, WriteBuffer, decode, invalid,
@@ -180,7 +182,7 @@ impl Command for SetBindingRequest {
         )?;
         let count = buffer.scan_prefix(user_uses(user)).count();
         check_count("the user's list of bindings", count, USER_BINDINGS_MAX)?;
-        changed(buffer, SetBindingResponse { binding: Some(binding) })
+        finish_change(buffer, SetBindingResponse { binding: Some(binding) })
     }
 }
 
@@ -212,6 +214,6 @@ impl Command for DeleteBindingRequest {
             return Err(refusal(Reason::AuthObjectNotFound, message).with("issuer", issuer).into());
         };
         delete(buffer, &binding);
-        changed(buffer, DeleteBindingResponse {})
+        finish_change(buffer, DeleteBindingResponse {})
     }
 }

@@ -7,7 +7,10 @@ use prost::Message as _;
 
 use crate::{
     auth::{
-        admin::{changed, check_count, check_issuer, exists, not_found, require_in_any_mode},
+        admin::{
+            already_exists, check_count, check_issuer, finish_change, not_found,
+            require_in_any_mode,
+        },
         bindings,
     },
     core::{
@@ -225,7 +228,7 @@ impl Command for CreateIssuer {
         let request = self.request.as_ref().expect(CHECKED);
         let others = IssuerRow::all(buffer)?;
         if others.iter().any(|other| other.issuer.name == request.name) {
-            return Err(exists("issuer", &request.name).into());
+            return Err(already_exists("issuer", &request.name).into());
         }
         if let Some(other) = others.iter().find(|other| other.issuer.url == request.url) {
             let name = &other.issuer.name;
@@ -247,7 +250,7 @@ impl Command for CreateIssuer {
         let row =
             IssuerRow { issuer, salt: self.salt, created, epoch: created, ..IssuerRow::default() };
         creation(self)?.save(buffer, row);
-        changed(buffer, CreateIssuerResponse {})
+        finish_change(buffer, CreateIssuerResponse {})
     }
 }
 
@@ -288,7 +291,7 @@ impl Command for UpdateIssuer {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let row = find(buffer, &self.request.as_ref().expect(CHECKED).name)?;
         update(self)?.save(buffer, row);
-        changed(buffer, UpdateIssuerResponse {})
+        finish_change(buffer, UpdateIssuerResponse {})
     }
 }
 
@@ -314,7 +317,7 @@ impl Command for DeleteIssuerRequest {
         find(buffer, &self.name)?;
         bindings::delete_of_issuer(buffer, &self.name)?;
         buffer.delete(issuer_key(&self.name));
-        changed(buffer, DeleteIssuerResponse {})
+        finish_change(buffer, DeleteIssuerResponse {})
     }
 }
 
@@ -351,6 +354,6 @@ impl Command for ReportIssuerKeys {
         row.issuer.refreshing = false;
         row.issuer.refresh_error = self.error.clone();
         buffer.save(issuer_key(&self.name), &row);
-        if has_changed { changed(buffer, Done {}) } else { done(Done {}) }
+        if has_changed { finish_change(buffer, Done {}) } else { done(Done {}) }
     }
 }

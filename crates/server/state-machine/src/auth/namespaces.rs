@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     auth::{
         admin::{
-            changed, check_count, check_namespace, exists, not_found, quotas_detail,
+            already_exists, check_count, check_namespace, finish_change, not_found, quotas_detail,
             require_in_any_mode,
         },
         counting, roles,
@@ -83,7 +83,7 @@ impl Command for CreateNamespaceRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
         if NamespaceRow::load(buffer, name.as_bytes())?.is_some() {
-            return Err(exists("namespace", name).into());
+            return Err(already_exists("namespace", name).into());
         }
         let numbers = buffer.scan_prefix(namespace_key(b""));
         let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
@@ -100,7 +100,7 @@ impl Command for CreateNamespaceRequest {
         buffer.save(namespace_key(name.as_bytes()), &row);
         buffer.counters.namespaces += 1;
         create_roles(buffer, name)?;
-        changed(buffer, CreateNamespaceResponse { namespace: Some(row.describe(name)) })
+        finish_change(buffer, CreateNamespaceResponse { namespace: Some(row.describe(name)) })
     }
 }
 
@@ -143,7 +143,7 @@ impl Command for UpdateNamespaceRequest {
         let mut row = find(buffer, &self.name)?;
         row.chosen = merge(row.chosen, self.quotas);
         save_namespace(buffer, self.name.as_bytes(), &mut row);
-        changed(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
+        finish_change(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
     }
 }
 
@@ -176,7 +176,7 @@ impl Command for DeleteNamespaceRequest {
         notices::drop_share(buffer, name)?;
         buffer.delete(namespace_key(name.as_bytes()));
         buffer.counters.namespaces -= 1;
-        changed(buffer, DeleteNamespaceResponse {})
+        finish_change(buffer, DeleteNamespaceResponse {})
     }
 }
 

@@ -4,8 +4,8 @@ use prost::Message as _;
 
 use crate::{
     auth::admin::{
-        admit_to_namespace, changed, changes_detail, check_count, check_name, check_namespace,
-        exists, not_found, require_grants, require_in_any_mode,
+        admit_to_namespace, already_exists, changes_detail, check_count, check_name,
+        check_namespace, finish_change, not_found, require_grants, require_in_any_mode,
     },
     core::{
         Command, Disk, Error, Mention, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
@@ -110,7 +110,7 @@ pub(super) fn create(
     grants: &[Grant],
 ) -> Result<Role, Error> {
     if load_role(buffer, name)?.is_some() {
-        return Err(exists("role", name).into());
+        return Err(already_exists("role", name).into());
     }
     admit_to_namespace(buffer, name, "roles", NAMESPACE_ROLES_MAX, role_key)?;
     buffer.counters.roles += 1;
@@ -167,7 +167,7 @@ impl Command for CreateRoleRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let role = create(buffer, &self.name, &self.grants)?;
-        changed(buffer, CreateRoleResponse { role: Some(role) })
+        finish_change(buffer, CreateRoleResponse { role: Some(role) })
     }
 }
 
@@ -218,7 +218,7 @@ impl Command for UpdateRoleRequest {
         }
         role.grants.retain(|grant| !self.remove_grants.contains(grant));
         save(buffer, &mut role, &self.add_grants)?;
-        changed(buffer, UpdateRoleResponse { role: Some(role) })
+        finish_change(buffer, UpdateRoleResponse { role: Some(role) })
     }
 }
 
@@ -244,7 +244,7 @@ impl Command for DeleteRoleRequest {
             return Err(not_found("role", &self.name).into());
         }
         delete(buffer, &self.name)?;
-        changed(buffer, DeleteRoleResponse {})
+        finish_change(buffer, DeleteRoleResponse {})
     }
 }
 

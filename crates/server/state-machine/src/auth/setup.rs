@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     auth::{
-        admin::{changed, require_in_any_mode},
+        admin::{finish_change, require_in_any_mode},
         roles,
         users::{TOKENS_MAX, add_token, check_secret, new_user, next_id, read_ttl, store},
     },
@@ -180,7 +180,7 @@ impl Command for InitRequest {
         let token = admit_administrator(buffer, ADMIN, self.secret.as_ref(), ttl, "init")?;
         // An unspecified mode is `Off`.
         buffer.head.auth.mode = self.mode().max(Mode::Off);
-        changed(buffer, InitResponse { token })
+        finish_change(buffer, InitResponse { token })
     }
 }
 
@@ -217,7 +217,7 @@ impl Command for RecoverAdmin {
         prepare_administration(buffer)?;
         let name = recovered_user(buffer)?;
         admit_administrator(buffer, &name, self.secret.as_ref(), RECOVERY_TTL, "recovery")?;
-        changed(buffer, Done {})
+        finish_change(buffer, Done {})
     }
 }
 
@@ -265,6 +265,6 @@ impl Command for SetModeRequest {
         if buffer.head.auth.version == 0 && self.mode() == Mode::Unspecified {
             return done(response);
         }
-        changed(buffer, response)
+        finish_change(buffer, response)
     }
 }

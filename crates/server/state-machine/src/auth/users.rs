@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     auth::admin::{
-        admit_to_namespace, changed, changes_detail, check_count, check_name, exists, not_found,
-        require_in_any_mode, require_roles, token_detail,
+        admit_to_namespace, already_exists, changes_detail, check_count, check_name, finish_change,
+        not_found, require_in_any_mode, require_roles, token_detail,
     },
     core::{
         CHECKED, Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
@@ -260,7 +260,7 @@ impl Command for CreateUserRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         if UserRow::named(buffer, &self.name)?.is_some() {
-            return Err(exists("user", &self.name).into());
+            return Err(already_exists("user", &self.name).into());
         }
         let shares = buffer.config.shares;
         let users_max = buffer.config.users_max;
@@ -274,7 +274,7 @@ impl Command for CreateUserRequest {
         check_count("the list of users", buffer.counters.users as usize, users_max)?;
         admit_roles(buffer, &self.roles)?;
         let user = Some(user.describe(buffer.head.time_offset));
-        changed(buffer, CreateUserResponse { user })
+        finish_change(buffer, CreateUserResponse { user })
     }
 }
 
@@ -335,7 +335,7 @@ impl Command for UpdateUserRequest {
         store(buffer, Some(&old), Some(&user))?;
         admit_roles(buffer, &self.add_roles)?;
         let user = Some(user.describe(buffer.head.time_offset));
-        changed(buffer, UpdateUserResponse { user })
+        finish_change(buffer, UpdateUserResponse { user })
     }
 }
 
@@ -360,7 +360,7 @@ impl Command for DeleteUserRequest {
         let user = find(buffer, &self.name)?;
         store(buffer, Some(&user), None)?;
         super::bindings::delete_of_user(buffer, &self.name)?;
-        changed(buffer, DeleteUserResponse {})
+        finish_change(buffer, DeleteUserResponse {})
     }
 }
 
@@ -403,7 +403,7 @@ impl Command for CreateTokenRequest {
         if user.credentials.iter().filter(|credential| credential.secret.is_some()).count() > 2 {
             usage::enforce(buffer)?;
         }
-        changed(buffer, CreateTokenResponse { token })
+        finish_change(buffer, CreateTokenResponse { token })
     }
 }
 
@@ -436,6 +436,6 @@ impl Command for RevokeTokenRequest {
             return Err(refusal(Reason::AuthObjectNotFound, message).with("user", name).into());
         }
         store(buffer, Some(&old), Some(&user))?;
-        changed(buffer, RevokeTokenResponse {})
+        finish_change(buffer, RevokeTokenResponse {})
     }
 }

@@ -53,12 +53,13 @@ pub(super) struct Limits {
     records: Mutex<Records>,
 }
 
-pub(super) fn limiter((rate, burst): (u32, u32), period: Duration) -> RateLimiter {
-    RateLimiter::new(Config { rate, period, burst }.validate().expect("the constants are valid"))
+pub(super) fn limiter(config: Config) -> RateLimiter {
+    RateLimiter::new(config.validate().expect("the constants are valid"))
 }
 
 fn per_second(limit: (u32, u32)) -> RateLimiter {
-    limiter(limit, Duration::from_secs(1))
+    let (rate, burst) = limit;
+    limiter(Config { rate, period: Duration::from_secs(1), burst })
 }
 
 impl Default for Limits {

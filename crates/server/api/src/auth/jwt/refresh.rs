@@ -25,7 +25,7 @@ use quorate_proto::{
     command::v1::{ReportIssuerKeys, command::Op},
 };
 use quorate_replica::Handle;
-use quorate_resilience::rate_limit::RateLimiter;
+use quorate_resilience::rate_limit::{Config, RateLimiter};
 use quorate_runtime::Clock;
 use quorate_state_machine::{IssuerRow, REFRESH_ERROR_BYTES_MAX};
 use quorate_types::{Duration, backoff, lock};
@@ -44,10 +44,24 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many unknown key ids are remembered.
 const MISSING_MAX: usize = 8_192;
 
+/// Why a fetch has returned no keys. Its text is stored with the issuer.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFetchError {
+    /// The fetch has exceeded this time limit.
+    #[error("the issuer has not responded within {0:?}")]
+    TimedOut(Duration),
+    /// A request has failed, or its response is unusable, for this reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Fetches the keys of issuers. The assembly implements it.
 pub trait KeySource: fmt::Debug + Send + Sync + 'static {
     /// The issuer's current keys, or why there are none. It ends within seconds.
-    fn fetch<'a>(&'a self, issuer: &'a Issuer) -> Pending<'a, Result<Vec<PublicKey>, String>>;
+    fn fetch<'a>(
+        &'a self,
+        issuer: &'a Issuer,
+    ) -> Pending<'a, Result<Vec<PublicKey>, KeyFetchError>>;
 }
 
 /// What this node has fetched, and what tokens have asked for.
@@ -94,7 +108,7 @@ impl Default for Schedule {
             ended: None,
             revision: 0,
             is_demanded: false,
-            demands: limiter((1, 2), DEMAND_PERIOD),
+            demands: limiter(Config { rate: 1, period: DEMAND_PERIOD, burst: 2 }),
         }
     }
 }
@@ -120,10 +134,41 @@ impl Schedule {
         let Issuer { refresh_interval, refreshing, refresh_error, .. } = &row.issuer;
         let interval = refresh_interval.and_then(|interval| interval.try_into().ok());
         let interval: Duration = interval.unwrap_or(REPEAT_PAUSE);
+        let is_newly_requested = *refreshing && row.revision != self.revision;
         let has_failed = *refreshing || !refresh_error.is_empty() || self.finished < self.begun;
-        *refreshing && row.revision != self.revision
-            || self.has_paused(if has_failed { interval.min(REPEAT_PAUSE) } else { interval })
+        let pause = if has_failed { interval.min(REPEAT_PAUSE) } else { interval };
+        is_newly_requested || self.has_paused(pause)
     }
+
+    /// Decides whether a refresh begins now. One that only tokens demand is charged to `demands`.
+    fn admit(&mut self, row: &IssuerRow, is_leader: bool, now: quorate_types::Instant) -> bool {
+        if self.is_running {
+            return false;
+        }
+        if is_leader && self.is_due(row) {
+            return true;
+        }
+        if let Some(pause) = self.retry_pause() {
+            return self.has_paused(pause);
+        }
+        if !self.is_demanded {
+            return false;
+        }
+        self.demands.try_take(1, now).is_ok()
+    }
+}
+
+/// The number of the first refresh that can find a missing key. For a new key, that is `next`.
+fn needed_refresh(missing: &mut Recent<u64, u64>, key: u64, next: u64) -> u64 {
+    let Some((&needed, is_old)) = missing.get(&key) else {
+        missing.insert(key, next, 1);
+        return next;
+    };
+    if is_old {
+        // Tokens still have the key id, so its entry must not be dropped.
+        missing.insert(key, needed, 1);
+    }
+    needed
 }
 
 impl Default for Refreshes {
@@ -141,17 +186,16 @@ impl Refreshes {
         let mut state = lock(&self.state);
         let State { issuers, missing } = &mut *state;
         let schedule = issuers.entry(row.created).or_default();
-        let known = missing.get(&key).map(|(needed, is_old)| (*needed, is_old));
-        let (needed, is_old) = known.unwrap_or((schedule.begun + 1, true));
+        let needed = needed_refresh(missing, key, schedule.begun + 1);
         let is_pending = schedule.finished < needed;
-        if is_old {
-            missing.insert(key, needed, 1);
-        }
-        let is_covered = schedule.is_running && schedule.begun >= needed;
-        if is_pending && !is_covered && !core::mem::replace(&mut schedule.is_demanded, true) {
+        let is_in_flight = schedule.is_running && schedule.begun >= needed;
+        if is_pending && !is_in_flight && !schedule.is_demanded {
+            schedule.is_demanded = true;
             self.wake.notify_one();
         }
-        is_pending || row.revision < schedule.finished_revision
+        // The caller's row may predate the keys that the last refresh has stored.
+        let is_row_stale = row.revision < schedule.finished_revision;
+        is_pending || is_row_stale
     }
 
     /// Asks for a refresh without waiting for it: an issuer may publish a key late, or reuse an id.
@@ -204,13 +248,7 @@ impl Refreshes {
         let now = self.clock.now();
         for row in rows.iter().filter(|row| !row.issuer.keys_given) {
             let schedule = state.issuers.entry(row.created).or_default();
-            let begins = !schedule.is_running
-                && (is_leader && schedule.is_due(row)
-                    || match schedule.retry_pause() {
-                        Some(pause) => schedule.has_paused(pause),
-                        None => schedule.is_demanded && schedule.demands.try_take(1, now).is_ok(),
-                    });
-            if begins {
+            if schedule.admit(row, is_leader, now) {
                 schedule.is_running = true;
                 schedule.is_demanded = false;
                 schedule.begun += 1;
@@ -244,7 +282,7 @@ async fn refresh(node: &Handle, source: &dyn KeySource, created: u64) -> Option<
     let fetched = source.fetch(&issuer).await;
     node.metrics().record_key_refresh(fetched.is_ok());
     let (keys, mut error) =
-        fetched.map_or_else(|error| (Vec::new(), error), |keys| (keys, String::new()));
+        fetched.map_or_else(|error| (Vec::new(), error.to_string()), |keys| (keys, String::new()));
     error.truncate(error.floor_char_boundary(REFRESH_ERROR_BYTES_MAX));
     if keys.is_empty() {
         tracing::warn!(issuer = name, error, "cannot fetch the keys of an issuer");
