@@ -29,7 +29,7 @@ use crate::{
         Attempts, Limit, RESPONSE_BYTES_MAX,
         resume::{Disposition, Opened, Resume, Resuming},
     },
-    client::stack::Node,
+    client::{request_ids::may_retry_with_new_id, stack::Node},
     sql::{row::SqlRow, statement::Sql},
 };
 use quorate_proto::{
@@ -73,10 +73,12 @@ impl Client {
             return self.open_sql(request).await;
         }
         let identified = || ExecuteRequest { request_id: self.ids.generate(), ..request.clone() };
-        match self.open_sql(identified()).await {
-            Err(error) if self.ids.may_retry_with_new_id(&error) => {
-                self.open_sql(identified()).await
-            }
+        let result = self.open_sql(identified()).await;
+        if let Err(error) = &result {
+            self.ids.correct_clock(error);
+        }
+        match result {
+            Err(error) if may_retry_with_new_id(&error) => self.open_sql(identified()).await,
             settled => settled,
         }
     }

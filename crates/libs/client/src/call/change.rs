@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::{
     Client, Error,
     call::{Limit, attempts::decode},
-    client::batch::needs_stream,
+    client::{batch::needs_stream, request_ids::may_retry_with_new_id},
 };
 use quorate_proto::{Method, Unary};
 use quorate_types::Duration;
@@ -114,8 +114,12 @@ impl Client {
             {
                 *wait = whole.saturating_sub(began.elapsed()).try_into().expect("it has not grown");
             }
-            match self.call_waiting(method, left, request, response).await {
-                Err(error) if self.ids.may_retry_with_new_id(&error) && drawn < IDS_MAX => {}
+            let result = self.call_waiting(method, left, request, response).await;
+            if let Err(error) = &result {
+                self.ids.correct_clock(error);
+            }
+            match result {
+                Err(error) if may_retry_with_new_id(&error) && drawn < IDS_MAX => {}
                 settled => return settled,
             }
         }

@@ -43,15 +43,19 @@ impl RequestIds {
         self.clock.now().as_nanos() / 1_000_000
     }
 
-    /// Whether a refused change can be repeated with a new id: the grant of an earlier attempt has
-    /// ended completely, or there was no earlier attempt and only the id's time was too old.
-    pub(crate) fn may_retry_with_new_id(&self, error: &Error) -> bool {
+    /// Advances the time of later ids to the cluster's, if the error reports that.
+    pub(crate) fn correct_clock(&self, error: &Error) {
         if let Some(time) = error.fact("cluster_time_ms").and_then(|time| time.parse::<u64>().ok())
         {
             self.cluster_began_ms.fetch_max(time.saturating_sub(self.running_ms()), Relaxed);
         }
-        matches!(error.reason(), Some(Reason::GrantEnded | Reason::RequestForgotten))
     }
+}
+
+/// Whether a refused change can be repeated with a new id: the grant of an earlier attempt has
+/// ended completely, or there was no earlier attempt and only the id's time was too old.
+pub(crate) fn may_retry_with_new_id(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::GrantEnded | Reason::RequestForgotten))
 }
 
 /// Converts a duration for a request.
@@ -87,10 +91,14 @@ mod tests {
             let details = ErrorDetails::with_error_info(reason, "quorate", facts);
             Error::from(Status::with_error_details(Code::FailedPrecondition, "no", details))
         };
-        assert!(ids.may_retry_with_new_id(&reported("REQUEST_FORGOTTEN", now + hour)));
+        let forgotten = reported("REQUEST_FORGOTTEN", now + hour);
+        assert!(may_retry_with_new_id(&forgotten));
+        ids.correct_clock(&forgotten);
         assert!(time(&ids.generate()) >= now + hour);
         // A clock that is ahead is not corrected: its ids are new to the cluster.
-        assert!(!ids.may_retry_with_new_id(&reported("OUTCOME_UNKNOWN", now - hour)));
+        let unknown = reported("OUTCOME_UNKNOWN", now - hour);
+        assert!(!may_retry_with_new_id(&unknown));
+        ids.correct_clock(&unknown);
         assert!(time(&ids.generate()) >= now + hour);
     }
 }
