@@ -215,7 +215,7 @@ where
                     self.waiting_bytes = 0;
                     self.finish(Err(refusal));
                 }
-                () = self.api.node.capacity(), if self.is_node_window_full => {}
+                () = self.api.node.wait_for_capacity(), if self.is_node_window_full => {}
                 denial = &mut denied, if self.requests.is_some() => self.finish(Err(denial)),
                 () = async { sleep_until(throttled.expect("it is set")).await }, if throttled.is_some() => {
                     let (_, request) = self.throttled.take().expect("it has waited");
@@ -380,7 +380,8 @@ where
                 return;
             }
             let batch = self.take_batch(count, bytes);
-            let proposal = self.api.node.begin(&self.rights, Op::PutBatch(batch.clone()), reserved);
+            let proposal =
+                self.api.node.begin_proposal(&self.rights, Op::PutBatch(batch.clone()), reserved);
             self.window_bytes += bytes;
             self.window.push_back(InFlight {
                 batch,
@@ -455,7 +456,7 @@ where
         // A retried entry already counts in the stream's window, and has priority.
         let reserved = self.api.node.reserve(entry.bytes);
         entry.proposal =
-            self.api.node.begin(&self.rights, Op::PutBatch(entry.batch.clone()), reserved);
+            self.api.node.begin_proposal(&self.rights, Op::PutBatch(entry.batch.clone()), reserved);
         Ok(())
     }
 

@@ -41,26 +41,36 @@ pub struct Proposal {
     sequence: u64,
     answer: oneshot::Receiver<(CallResult, StageTimes)>,
     slot: SlotId,
-    settled: bool,
+    /// Whether the node no longer tracks the call, so that a drop has nothing to abandon.
+    is_finished: bool,
+}
+
+/// A unique command without an effect, which is not proposed yet.
+pub(crate) struct Marker<F> {
+    /// The encoded command, by which members recognize its entry.
+    pub(crate) command: bytes::Bytes,
+    /// A future that proposes the command and waits until it is applied.
+    pub(crate) propose: F,
 }
 
 impl Handle {
-    /// A unique command without an effect, and a future that proposes it and waits until it is applied.
-    pub(crate) fn marker(
+    /// Creates a marker, whose proposal may take up to `timeout`.
+    pub(crate) fn prepare_marker(
         &self,
         timeout: Duration,
-    ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
+    ) -> Result<Marker<impl Future<Output = Result<(), Refusal>>>, Refusal> {
         let open =
             OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         let command =
             self.encode(open.sequence, None, command::Op::AdvanceTime(Default::default()));
         let kind = CallKind::Propose { command: command.clone(), cancellation: None };
-        Ok((command, async move {
+        let propose = async move {
             match open.call(kind, Some(Deadline::now() + timeout)).await? {
                 CallResult::Outcome(..) => Ok(()),
                 CallResult::Reply(reply) => Err(refused(reply)),
             }
-        }))
+        };
+        Ok(Marker { command, propose })
     }
 
     /// The entry for a command of this node, or of a caller with its address.
@@ -86,17 +96,19 @@ impl Handle {
     }
 
     /// Waits until put streams may have more bytes in flight.
-    pub async fn capacity(&self) {
+    pub async fn wait_for_capacity(&self) {
         self.shared.streamed.freed().await;
     }
 
     /// Proposes a command and returns at once. The outcome is the same as for [`Handle::propose`]
-    /// without a deadline. The reserved capacity is released when the command is applied. It is no open
-    /// call, because a client that reads no acknowledgements would keep those from others.
+    /// without a deadline. The reserved capacity is released when the command is applied.
+    ///
+    /// The proposal does not count against the limit of open calls. Otherwise a client that never
+    /// reads its acknowledgements could exhaust that limit for all other clients.
     ///
     /// # Errors
     /// If this node has a full queue, or no memory for new keys: the command was not proposed.
-    pub fn begin(
+    pub fn begin_proposal(
         &self,
         rights: &Rights,
         op: command::Op,
@@ -112,14 +124,14 @@ impl Handle {
             sequence,
             answer: response,
             slot,
-            settled: false,
+            is_finished: false,
         };
         let kind = CallKind::Propose {
             command: self.encode(sequence, Some((rights, None)), op),
             cancellation: None,
         };
         if !shared.try_call(Call { sequence, deadline: Instant::FAR, slot, kind }) {
-            proposal.settled = true;
+            proposal.is_finished = true;
             shared.pending.forget(sequence);
             return Err(overloaded(shared.tuning.calls_max));
         }
@@ -133,9 +145,9 @@ impl Future for Proposal {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.answer).poll(context));
         Poll::Ready(match response {
-            Ok((settled, _)) => {
-                self.settled = true;
-                match settled {
+            Ok((result, _)) => {
+                self.is_finished = true;
+                match result {
                     CallResult::Outcome(outcome, _) => Ok(outcome),
                     CallResult::Reply(reply) => Err(refused(reply)),
                 }
@@ -148,7 +160,7 @@ impl Future for Proposal {
 impl Drop for Proposal {
     fn drop(&mut self) {
         self.shared.stamps.release(self.slot);
-        if !self.settled {
+        if !self.is_finished {
             self.shared.pending.forget(self.sequence);
             let abandoned = Event::Abandoned { sequence: self.sequence, cancellation: None };
             self.shared.send(abandoned);

@@ -264,12 +264,13 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
     async fn try_pin(&mut self) -> Result<(Head, View), Refusal> {
         let own_id = self.node.directory().node_id;
         // The marker is a command without an effect. Each member takes its view when it applies it.
-        let (marker, propose) = self.node.marker(MARKER_TIMEOUT)?;
+        let marker = self.node.prepare_marker(MARKER_TIMEOUT)?;
         // This node needs the index even if it is no longer compared.
-        self.send(&self.witnesses | &[own_id].into(), Some(Step::Expect(marker.clone()))).await;
-        let expecting = self.query_members(Step::Expect(marker), LogIndex::ZERO).await;
+        self.send(&self.witnesses | &[own_id].into(), Some(Step::Expect(marker.command.clone())))
+            .await;
+        let expecting = self.query_members(Step::Expect(marker.command), LogIndex::ZERO).await;
         self.versions.extend(expecting.into_iter().map(|(id, response)| (id, response.version)));
-        propose.await?;
+        marker.propose.await?;
         let (_, view) = self.node.pinned(own_id).await.map_err(interrupted)?;
         Ok((view.head().map_err(|error| interrupted(error.message()))?, view))
     }
