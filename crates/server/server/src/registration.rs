@@ -186,10 +186,15 @@ impl Registration {
         }
     }
 
-    /// Proposes a command once, and returns whether it was applied in time.
+    /// Proposes a command once, and returns whether it was applied in time and not refused.
     async fn change(&self, op: Op, limit: Duration) -> bool {
         let done = self.handle.propose(op, Some(Instant::now() + limit));
-        matches!(timeout(limit, done).await, Ok(Ok(_)))
+        let Ok(Ok(outcome)) = timeout(limit, done).await else { return false };
+        if let Some(outcome::Result::Refusal(refused)) = outcome.result {
+            tracing::debug!(error = refused.message, "change of the registration refused");
+            return false;
+        }
+        true
     }
 
     /// A value of the node's metadata; empty if it has none.
