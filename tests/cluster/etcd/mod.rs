@@ -5,7 +5,6 @@
 mod accounts;
 mod auth;
 mod client;
-mod commits;
 mod failures;
 mod gateway;
 mod kv;

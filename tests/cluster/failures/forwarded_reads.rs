@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::{
+    client::Range,
     pb::{
         discovery::v1::{
             ListServicesRequest, ResolveRequest, discovery_service_client::DiscoveryServiceClient,
@@ -19,7 +20,7 @@ use quorate::{
 };
 use tonic::{Code, Request, Status, transport::Channel};
 
-use crate::{CALM, LIMIT, eventually, leader_hint::hint, page};
+use crate::{CALM, LIMIT, eventually, leader_hint::hint, page, proto};
 
 /// How long links stay broken unless they are healed.
 const LEASE: Duration = Duration::from_secs(120);
@@ -175,4 +176,20 @@ async fn reads_are_forwarded_by_the_certificates_for_peers() {
     let found = here.kv().get("key").await.expect("through the third node");
     assert_eq!(found.expect("it was written").value, "after");
     assert!(count(&cluster, third, "quorate_reads_for_others_total") > before);
+}
+
+#[tokio::test]
+async fn a_stale_read_waits_for_a_committed_revision_that_its_follower_lacks() {
+    let mut cluster = Cluster::builder(3).settings(CALM).lab().start().await;
+    let leader = cluster.wait_for_leader().await;
+    let follower = leader % 3 + 1;
+    let delay = Some(proto(Duration::from_millis(150)));
+    let direction = Direction::ToPeer.into();
+    let late = LinkFault { peer_id: follower, direction, delay, ..LinkFault::default() };
+    cluster.break_link(leader, late, LEASE).await.expect("it has a lab");
+    eventually("a stale read at the newest revision", async || {
+        let written = cluster.client_at(leader).kv().set("key", "").await.ok()?;
+        cluster.client_at(follower).kv().range(Range::key("key").at(written).stale()).await.ok()
+    })
+    .await;
 }

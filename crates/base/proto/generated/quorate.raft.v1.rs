@@ -743,8 +743,7 @@ pub struct AppendEntriesResponse {
     /// lead.
     #[prost(bool, tag = "13")]
     pub damaged: bool,
-    /// In the response to an append: whether the next append or heartbeat is early enough to report a
-    /// commit. A follower takes that back with a response to no request, which has only its term.
+    /// Unused. Only release 0.2 set it.
     #[prost(bool, tag = "14")]
     pub defers_commit: bool,
     /// In the response to a heartbeat: whether the follower has connections to no quorum.
@@ -1460,8 +1459,7 @@ pub mod forward_response {
         /// response to a later attempt.
         #[prost(uint64, tag = "7")]
         pub expected_term: u64,
-        /// With `read_index`: the leader's term. The sender may commit up to the index, as far as its log
-        /// is known to match that leader's.
+        /// Unused. Only release 0.2 set it.
         #[prost(uint64, tag = "8")]
         pub read_term: u64,
         /// The result.

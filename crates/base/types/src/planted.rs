@@ -33,10 +33,6 @@ pub enum Planted {
     /// A follower commits up to a heartbeat's commit index although its log may differ from the
     /// leader's.
     HeartbeatCommitsBlindly,
-    /// A follower commits up to a read index although its log may differ from the leader's (rule 38).
-    ReadIndexCommitsBlindly,
-    /// A follower does not ask for the commits that it has deferred when a wait begins (rule 37).
-    DeferredCommitNotRequested,
     /// A read is confirmed by the leader alone (rule 12).
     ReadWithoutQuorum,
     /// A read joins the round that is already in flight (rule 12).

@@ -19,10 +19,6 @@ pub(crate) enum Event {
     Propose,
     /// A leader gets a read, or a follower forwards one.
     Read,
-    /// Nothing waits for commits at a member any more.
-    Defer,
-    /// Something begins to wait for commits at a member.
-    Await,
     /// The member restarts without its unsynced writes.
     Crash,
     /// The node crashes, and the state machine, which never syncs, is empty again. Not after `Purge`.

@@ -5,8 +5,7 @@
 use crate::bounds::{
     Configuration,
     Event::{
-        Await, Change, Crash, Defer, Heartbeat, LoseEnd, PowerLoss, Propose, Purge, Read, Timeout,
-        Transfer,
+        Change, Crash, Heartbeat, LoseEnd, PowerLoss, Propose, Purge, Read, Timeout, Transfer,
     },
     Line::{At, Elect, Settle},
 };
@@ -113,26 +112,6 @@ const FORWARDED_READ: Configuration = Configuration {
     ..BASE
 };
 
-/// Both followers defer commits.
-const DEFERRAL: Configuration = Configuration {
-    name: "deferral",
-    script: &[Elect(ALL), Settle(ALL), At(2, Defer), At(3, Defer)],
-    events: &[(2, Propose, &[1]), (1, Await, &[2]), (1, Read, &[2])],
-    slow_disks: &[2],
-    goals: &["commit of i3", "commit requested", "commit from a read index"],
-    ..BASE
-};
-
-/// n1 defers commits, and has an entry of term 1 where n2, which leads term 2, has committed another.
-const READ_INDEX: Configuration = Configuration {
-    name: "read-index",
-    script: &[Elect(&[1, 2]), Settle(&[1]), At(1, Defer), Elect(&[2, 3]), Settle(&[2, 3])],
-    events: &[(1, Heartbeat, &[2]), (1, Propose, &[2]), (1, Read, &[1])],
-    has_heartbeats: true,
-    goals: &["truncation", "commit from a read index"],
-    ..BASE
-};
-
 const CHANGE: Configuration = Configuration {
     name: "change",
     members: 4,
@@ -209,8 +188,6 @@ pub const SMALL: &[Configuration] = &[
     FIGURE_8,
     READS,
     FORWARDED_READ,
-    DEFERRAL,
-    READ_INDEX,
     CHANGE,
     LEARNER,
     LOST_END,
@@ -252,18 +229,6 @@ pub const LARGE: &[Configuration] = &[
         name: "reads-large",
         events: &[(2, Read, ALL), (1, Timeout, &[2]), (1, Propose, &[1])],
         ..FORWARDED_READ
-    },
-    Configuration {
-        name: "deferral-large",
-        events: &[(2, Propose, &[1]), (1, Await, &[2]), (1, Read, &[2]), (1, Timeout, &[3])],
-        goals: &["leader of t2", "truncation", "commit requested", "commit from a read index"],
-        ..DEFERRAL
-    },
-    Configuration {
-        name: "read-index-large",
-        events: &[(1, Heartbeat, &[2]), (1, Propose, &[2]), (1, Read, &[1]), (1, Timeout, &[3])],
-        goals: &["leader of t3", "truncation", "commit from a read index"],
-        ..READ_INDEX
     },
     Configuration {
         name: "change-large",

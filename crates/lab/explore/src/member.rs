@@ -23,8 +23,6 @@ use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Term};
 const TIMEOUT: Duration = Duration::from_secs(100);
 /// Two heartbeat intervals, after which a leader also repeats its probes.
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// The ticket of a forwarded read has its sender above these bits.
-const INDEX_BITS: u32 = 32;
 
 #[derive(Debug, Hash)]
 pub(crate) struct Packet {
@@ -38,8 +36,6 @@ pub(crate) enum Content {
     Message(Message),
     /// A forwarded read, with the follower's term.
     Read(Ticket, Term),
-    /// The answer to it, with the leader's term.
-    ReadIndex(Term, LogIndex),
     Snapshot(Term, Snapshot),
     SnapshotInstalled(LogIndex),
 }
@@ -161,7 +157,6 @@ impl<'a> Turn<'a> {
             Event::Apply => return self.apply(),
             Event::Crash | Event::PowerLoss | Event::LoseEnd => return Ok(self.restart(event)),
             Event::Timeout => self.after(TIMEOUT),
-            Event::Defer | Event::Await => Input::DeferCommits(event == Event::Defer),
             Event::Read if status.role == RoleKind::Follower => {
                 let Some(leader) = status.leader else { return Ok(false) };
                 self.send(leader, Content::Read(ticket, status.term));
@@ -191,11 +186,7 @@ impl<'a> Turn<'a> {
             Content::Message(ref message) => {
                 self.step(Input::Message { from, message: message.clone() })
             }
-            Content::Read(Ticket(committed), term) => {
-                let ticket = Ticket(from.value() << INDEX_BITS | committed);
-                self.step(Input::ForwardedRead { ticket, from, term })
-            }
-            Content::ReadIndex(term, index) => self.step(Input::ReadIndex { term, index }),
+            Content::Read(ticket, term) => self.step(Input::ForwardedRead { ticket, from, term }),
             Content::SnapshotInstalled(index) => {
                 self.step(Input::SnapshotSent { peer: from, installed: Some(index) })
             }
@@ -302,10 +293,6 @@ impl<'a> Turn<'a> {
         self.reach(after.leads && !before.leads, format_args!("leader of {:?}", after.term));
         let commits = after.leads && after.commit > before.commit;
         self.reach(commits, format_args!("commit of {:?}", after.commit));
-        let learns = matches!(input, Input::ReadIndex { .. }) && after.commit > before.commit;
-        self.reach(learns, "commit from a read index");
-        let asks = matches!(input, Input::DeferCommits(false)) && !ready.messages.is_empty();
-        self.reach(asks, "commit requested");
         let is_joint = before.membership.is_joint();
         self.reach(is_joint && !after.membership.is_joint(), "change finished");
         self.reach(is_joint && after.leads && !before.leads, "joint election");
@@ -336,14 +323,6 @@ impl<'a> Turn<'a> {
         for (to, message) in ready.messages {
             self.send(to, Content::Message(message));
         }
-        for (Ticket(ticket), outcome) in ready.reads {
-            let from = NodeId::new(ticket >> INDEX_BITS);
-            if let ReadOutcome::Ready { index } = outcome
-                && !from.is_zero()
-            {
-                self.send(from, Content::ReadIndex(self.member.raft.hard_state().term, index));
-            }
-        }
         for request in ready.snapshots {
             let Disk { applied, membership, state, .. } = self.member.disk.clone();
             let snapshot = Snapshot { start: applied, membership, state };
@@ -365,10 +344,9 @@ fn check_step(before: &View, input: &Input, ready: &Ready, after: &View) -> Resu
     })?;
     let is_dropped = matches!(input, Input::Propose { .. }) && ready.proposals.is_empty();
     ensure(!is_dropped, "one-outcome", || format!("{id:?} drops a proposal without an outcome"))?;
-    for (Ticket(ticket), outcome) in &ready.reads {
-        let committed = ticket % (1 << INDEX_BITS);
+    for (Ticket(committed), outcome) in &ready.reads {
         if let ReadOutcome::Ready { index } = outcome {
-            ensure(index.value() >= committed, "no-stale-read", || {
+            ensure(index.value() >= *committed, "no-stale-read", || {
                 format!(
                     "{id:?} answers a read at {index:?}, but i{committed} was committed before it began"
                 )

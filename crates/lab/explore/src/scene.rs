@@ -114,8 +114,6 @@ fn describe_event(event: Event) -> String {
         Event::Heartbeat => "sends heartbeats".to_owned(),
         Event::Propose => "gets a command".to_owned(),
         Event::Read => "gets a read".to_owned(),
-        Event::Defer => "defers commits".to_owned(),
-        Event::Await => "begins to wait for commits".to_owned(),
         Event::Crash => "restarts without its unsynced writes".to_owned(),
         Event::PowerLoss => "restarts without its unsynced writes and its state".to_owned(),
         Event::LoseEnd => "restarts without the last entry of its log".to_owned(),
@@ -129,9 +127,6 @@ fn message(Packet { from, to, content }: &Packet, lost: bool) -> timeline::Messa
     let (kind, text) = match content {
         Content::Message(message) => (message.kind_name(), describe(message)),
         Content::Read(_, term) => ("forward", format!("read, forwarded in {term:?}")),
-        Content::ReadIndex(term, index) => {
-            ("forward_answer", format!("read index {index:?} of {term:?}"))
-        }
         Content::Snapshot(_, snapshot) => {
             ("snapshot", format!("snapshot of {:?}", snapshot.start.index))
         }

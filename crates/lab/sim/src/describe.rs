@@ -46,7 +46,6 @@ pub(crate) fn message(message: &Message, text: fn(&Entry) -> String) -> String {
             AppendResult::Conflict { rejected, term, index } => {
                 format!("cannot append after {rejected:?}: mine is of {term:?} from {index:?} on")
             }
-            AppendResult::Stale if r.round == 0 => format!("asks for the commit, in {:?}", r.term),
             AppendResult::Stale => format!("refuses it: it is {:?}", r.term),
         },
         Message::Heartbeat(r) => {

@@ -19,7 +19,7 @@ use crate::{
     auth::{denials::Label, guard::CallGuard, principal::Principal},
     call::{AdmittedCall, Call},
     node::Api,
-    operation::{Class, Kind, Operation, Permission},
+    operation::Permission,
 };
 use quorate_net::{Caller, scram::Proof};
 use quorate_proto::{
@@ -59,11 +59,6 @@ impl Api {
         let permission = &call.operation.permission;
         if *permission != Permission::Public {
             self.check_credential(&mut call, permission).await?;
-        }
-        // A new reader must not get what was deleted or redacted before it asked (decision 80).
-        let Operation { kind, class, completes, .. } = *call.operation;
-        if kind == Kind::Stream && !completes && class != Class::Sessions {
-            self.learn_deferred_commits().await;
         }
         Ok(call)
     }

@@ -247,8 +247,7 @@ impl LocalResolver {
                     .revision_of(Keyspace::Instances);
                 let range = KeyRange::prefix(format!("{NODE_SERVICE}\0").as_bytes());
                 let changes = Changes::new(self.node.clone(), Keyspace::Instances, range);
-                // Every node always has this cursor, so no follower could defer commits otherwise.
-                let head = self.node.feed().subscribe_passively();
+                let head = self.node.feed().subscribe();
                 self.changes =
                     Some(Cursor::caught_up(changes, head, ChangePosition::after(revision)));
             }

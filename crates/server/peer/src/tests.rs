@@ -363,12 +363,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
     assert_eq!(two.message().await, (ONE, beat));
 
     let result = AppendResult::Matched { match_index: LogIndex::new(4) };
-    let matched = Message::AppendResponse(AppendResponse {
-        term: TERM,
-        round: 200,
-        result,
-        defers_commit: true,
-    });
+    let matched = Message::AppendResponse(AppendResponse { term: TERM, round: 200, result });
     let alive = Message::HeartbeatResponse(HeartbeatResponse {
         term: TERM,
         round: 1,
@@ -486,7 +481,7 @@ async fn what_is_forwarded_arrives_once_and_is_answered() {
     assert_eq!(reads, proposals);
 
     let result = Some(answer::Result::ReadIndex(5));
-    let responses = vec![Answer { sequence: 3, result, expected_term: 1, read_term: 2 }];
+    let responses = vec![Answer { sequence: 3, result, expected_term: 1, ..Answer::default() }];
     two.transport.answer(ONE, ForwardResponse { answers: responses.clone() });
     let is_answer = |event| match event {
         Event::Answered(response) => Some(response.answers),

@@ -1,16 +1,9 @@
 //! The commit index: when a leader may advance it, and how a follower does (Raft §5.3, §5.4.2).
 //!
-//! A follower learns of a commit with the next append or heartbeat, or from a read index. The leader
-//! sends a message for the commit alone only if something waits for it (rule 37, decision 80). That
-//! decides when a follower learns of a commit, and never what is committed.
+//! The leader tells each follower of a commit at once, with the next entries or with an empty append.
 
-use crate::{
-    AppendResponse, AppendResult, LogMark, Message, Raft, Ready,
-    log::cost_bytes,
-    quorum,
-    state::{LeaderState, Role},
-};
-use quorate_types::{LogIndex, NodeId, Term, plant, planted_helper};
+use crate::{Raft, Ready, log::cost_bytes, quorum, state::Role};
+use quorate_types::{LogIndex, plant, planted_helper};
 
 impl Raft {
     /// The highest index that is known to be committed, even if this member's log ends before it.
@@ -66,68 +59,6 @@ impl Raft {
         }
     }
 
-    /// Makes this leader report the commits up to an entry at once to all members, from the next
-    /// step on. It does that by itself for memberships, and for the first entry of its term.
-    pub fn announce_commit(&mut self, through: LogIndex) {
-        if let Role::Leader(leading) = &mut self.role {
-            leading.announce_commit(through);
-        }
-    }
-
-    /// Like [`Raft::announce_commit`], for one member.
-    pub fn announce_commit_to(&mut self, member: NodeId, through: LogIndex) {
-        if let Role::Leader(leading) = &mut self.role
-            && let Some(progress) = leading.progress.get_mut(&member)
-        {
-            progress.commit_awaited = progress.commit_awaited.max(through);
-        }
-    }
-
-    /// Whether the leader may withhold a commit from this member. If something begins to wait here,
-    /// [`Input::DeferCommits`](crate::Input::DeferCommits) must then follow at once.
-    #[must_use]
-    pub fn has_deferred_commit(&self) -> bool {
-        self.deferred > self.hard.commit && !self.is_leader()
-    }
-
-    /// The response to an append. A member that withholds acknowledgements does not defer, because
-    /// its responses to the reports of commits open its window again.
-    pub(crate) fn append_response(&mut self, round: u64, result: AppendResult) -> Message {
-        let defers_commit = self.defers_commits && !self.is_behind();
-        if defers_commit {
-            self.deferred = self.accepted.index;
-        }
-        let term = self.hard.term;
-        Message::AppendResponse(AppendResponse { term, round, result, defers_commit })
-    }
-
-    /// Asks for the deferred commits, if something now waits for them. The request acknowledges no
-    /// entry and no round, so it does not wait for the disk. If it is lost, a heartbeat has the commit.
-    pub(crate) fn ask_for_commit(&mut self, ready: &mut Ready) {
-        plant!(DeferredCommitNotRequested => return);
-        if !self.defers_commits
-            && self.has_deferred_commit()
-            && let Some(leader) = self.leader()
-        {
-            self.deferred = LogIndex::ZERO;
-            ready.messages.push((leader, self.append_response(0, AppendResult::Stale)));
-        }
-    }
-
-    pub(crate) fn on_read_index(&mut self, term: Term, index: LogIndex, ready: &mut Ready) {
-        self.read_index = self.read_index.max(LogMark { leader_term: term, index });
-        plant!(ReadIndexCommitsBlindly if !self.is_leader() => self.commit_through(index.min(self.log.last_index()), ready));
-        self.commit_read_index(ready);
-    }
-
-    /// Commits up to the read index, as far as this log is known to equal that of the leader which
-    /// gave it (rule 38). A later leader announces its first commit, which covers the index.
-    pub(crate) fn commit_read_index(&mut self, ready: &mut Ready) {
-        if self.read_index.leader_term == self.accepted.leader_term && !self.is_leader() {
-            self.commit_through(self.read_index.index.min(self.accepted.index), ready);
-        }
-    }
-
     /// Whether this leader has committed an entry of its own term.
     pub(crate) fn leader_ready(&self) -> bool {
         match &self.role {
@@ -144,15 +75,6 @@ impl Raft {
         while let Some(entry) = self.log.get(next) {
             leading.uncommitted_bytes += cost_bytes(entry);
             next = next.next();
-        }
-    }
-}
-
-impl LeaderState {
-    /// Every member learns at once of the commits up to this index.
-    pub(crate) fn announce_commit(&mut self, through: LogIndex) {
-        for progress in self.progress.values_mut() {
-            progress.commit_awaited = progress.commit_awaited.max(through);
         }
     }
 }

@@ -86,15 +86,6 @@ impl Raft {
         self.damaged || self.apply_failed
     }
 
-    /// A leader that cannot apply an entry announces its commit. A follower that deferred it would
-    /// still seem intact, although it may fail at the same entry (rules 36 and 37).
-    pub(crate) fn on_apply_failed(&mut self, failed: bool) {
-        self.apply_failed = failed;
-        if failed {
-            self.announce_commit(self.hard.commit);
-        }
-    }
-
     /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
     /// all committed entries (rule 35). Without one, it keeps leading.
     pub(crate) fn transfer_if_damaged(&mut self, ready: &mut Ready) {

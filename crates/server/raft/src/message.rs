@@ -111,8 +111,6 @@ pub struct AppendResponse {
     pub round: u64,
     /// The result.
     pub result: AppendResult,
-    /// Whether the next append or heartbeat is early enough to report a commit (rule 37).
-    pub defers_commit: bool,
 }
 
 /// The result of an [`AppendRequest`].
@@ -132,8 +130,7 @@ pub enum AppendResult {
         /// The conflicting term; zero if the follower's log is too short.
         term: Term,
     },
-    /// Nothing was appended: the request's term is old, or there was no request, and the follower
-    /// only asks for the commit index.
+    /// The request's term is old.
     Stale,
 }
 

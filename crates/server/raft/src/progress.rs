@@ -28,10 +28,6 @@ pub(crate) struct Progress {
     pub(crate) next: LogIndex,
     /// The highest commit index sent with an append.
     pub(crate) commit_sent: LogIndex,
-    /// Whether the member's last append response has deferred commits (rule 37).
-    defers_commit: bool,
-    /// The member learns at once of the commits up to this index, even if it defers.
-    pub(crate) commit_awaited: LogIndex,
     /// The highest round confirmed.
     pub(crate) round: u64,
     /// When the member last responded in this term; initially, when the leader was elected.
@@ -78,8 +74,6 @@ impl Progress {
             reach: Reach::WithoutLeader,
             next,
             commit_sent: LogIndex::ZERO,
-            defers_commit: false,
-            commit_awaited: LogIndex::ZERO,
             round: 0,
             contact: now,
             has_responded: false,
@@ -160,20 +154,6 @@ impl Progress {
                 self.become_replicate(now);
             }
         }
-    }
-
-    /// Records whether the member defers commits. A response that waits for the disk can arrive after
-    /// a later one, so one that does not defer holds for the whole log, whatever follows it.
-    pub(crate) fn set_defers_commit(&mut self, defers: bool, log: &Log) {
-        self.defers_commit = defers;
-        if !defers {
-            self.commit_awaited = log.last_index();
-        }
-    }
-
-    /// Whether the member must learn of this commit index before the next append or heartbeat.
-    pub(crate) fn awaits(&self, commit: LogIndex) -> bool {
-        self.commit_sent < commit && (!self.defers_commit || self.commit_sent < self.commit_awaited)
     }
 
     /// The log was cut and may no longer reach back to a member that stopped responding.

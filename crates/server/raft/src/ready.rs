@@ -47,16 +47,6 @@ pub enum Input {
         /// Its term; zero if it is unknown.
         term: Term,
     },
-    /// A leader has answered a read that this member forwarded. Its index is committed (rule 38).
-    ReadIndex {
-        /// The leader's term when it answered.
-        term: Term,
-        /// The index.
-        index: LogIndex,
-    },
-    /// Whether nothing on this member waits for commits, so that it can learn of them with the
-    /// leader's next message (rule 37). At first it does not defer.
-    DeferCommits(bool),
     /// Transfer leadership to another member.
     Transfer {
         /// The ticket that waits.

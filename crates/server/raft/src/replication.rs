@@ -73,9 +73,6 @@ impl Raft {
                 time: time.max(self.log.last_time()),
                 payload,
             };
-            if !matches!(entry.payload, Payload::Command(_)) {
-                leading.announce_commit(entry.index);
-            }
             leading.uncommitted_bytes += cost_bytes(&entry);
             self.write.entries.push(entry.clone());
             self.log.append(entry);
@@ -94,7 +91,6 @@ impl Raft {
         }
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
-        progress.set_defers_commit(response.defers_commit, &self.log);
         match response.result {
             AppendResult::Matched { match_index } if match_index <= self.log.last_index() => {
                 progress.on_matched(match_index, self.round, &self.log, self.now);
@@ -246,7 +242,6 @@ impl Raft {
         let match_index = last.max(self.hard.commit);
         self.accept_mark(LogMark { leader_term: term, index: match_index });
         self.commit_through(commit.min(last), ready);
-        self.commit_read_index(ready);
         self.is_lagging = commit > last;
         self.verify_log();
         // While committed entries exceed the limit, the ones after them are kept but not
@@ -258,6 +253,10 @@ impl Raft {
         plant!(AppendAcknowledgedEarly => return ready.messages.push((from, message)));
         let mark = LogMark { leader_term: term, index: match_index };
         self.send_when_durable(from, mark, message, ready);
+    }
+
+    const fn append_response(&self, round: u64, result: AppendResult) -> Message {
+        Message::AppendResponse(AppendResponse { term: self.hard.term, round, result })
     }
 
     /// The first committed entry that an append contradicts, if the log still holds it. Every

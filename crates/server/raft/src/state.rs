@@ -56,12 +56,6 @@ pub struct Raft {
     pub(crate) known_commit: LogIndex,
     /// The term of each member's last pre-vote that this one has answered with an unverified log.
     pub(crate) pre_votes: BTreeMap<NodeId, Term>,
-    /// The latest read index, with the term of its leader. Its entries may not have arrived yet.
-    pub(crate) read_index: LogMark,
-    /// Whether nothing on this member waits for commits.
-    pub(crate) defers_commits: bool,
-    /// The leader may withhold the commits up to this index, because this member has deferred them.
-    pub(crate) deferred: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
     pub(crate) needed: Needed,
     /// When `needed` was last confirmed.

@@ -64,9 +64,6 @@ impl Raft {
             replication_step_downs: 0,
             known_commit: LogIndex::ZERO,
             pre_votes: BTreeMap::new(),
-            read_index: LogMark::default(),
-            defers_commits: false,
-            deferred: LogIndex::ZERO,
             needed: Needed::default(),
             needed_at: now,
             syncs: SyncTimes::default(),
@@ -94,8 +91,6 @@ impl Raft {
             Input::ForwardedRead { ticket, from, term } => {
                 self.on_forwarded_read(ticket, from, term, ready)
             }
-            Input::ReadIndex { term, index } => self.on_read_index(term, index, ready),
-            Input::DeferCommits(defers) => self.defers_commits = defers,
             Input::Transfer { ticket, target } => self.on_transfer(ticket, target, ready),
             Input::ChangeMembers { voters, learners } => self.on_change_members(voters, &learners),
             Input::Persisted { hard, log } => self.on_persisted(hard, log, ready),
@@ -112,7 +107,7 @@ impl Raft {
             }
             Input::DiskStalled(stalled) => self.on_disk_stalled(stalled, ready),
             Input::Damaged(damaged) => self.damaged = damaged,
-            Input::ApplyFailed(failed) => self.on_apply_failed(failed),
+            Input::ApplyFailed(failed) => self.apply_failed = failed,
             Input::Tick => {}
         }
         // Timeouts come after the input: a process that was paused handles the messages that
@@ -120,7 +115,6 @@ impl Raft {
         self.on_deadlines(ready);
         self.finish_joint();
         self.replicate(ready);
-        self.ask_for_commit(ready);
         self.emit_write(ready);
         self.emit_committed(ready);
     }

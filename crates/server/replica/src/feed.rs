@@ -6,11 +6,9 @@
 
 mod intervals;
 mod sleepers;
-mod waiters;
 
 use std::{
     collections::VecDeque,
-    ops::{Deref, DerefMut},
     sync::{
         Arc, OnceLock, PoisonError, RwLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -19,13 +17,10 @@ use std::{
 
 use tokio::sync::watch;
 
+pub use self::sleepers::Sleeper;
 pub(crate) use self::sleepers::Topic;
-pub use self::{sleepers::Sleeper, waiters::Waiting};
-use self::{
-    sleepers::{Counters, Sleepers},
-    waiters::Waiters,
-};
-use quorate_proto::{NODE_SERVICE, kv::v1::KeyValue};
+use self::sleepers::{Counters, Sleepers};
+use quorate_proto::kv::v1::KeyValue;
 use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace, overlap};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
@@ -163,40 +158,6 @@ impl FeedHead {
     }
 }
 
-/// Whether a key is that of a node's own instance, or the start of all those.
-pub(crate) fn is_of_node(keyspace: Keyspace, key: &[u8]) -> bool {
-    let id = key.strip_prefix(NODE_SERVICE.as_bytes());
-    keyspace == Keyspace::Instances && id.is_some_and(|id| id.starts_with(b"\0"))
-}
-
-/// The position of the feed, with notifications of changes.
-#[derive(Debug)]
-pub struct HeadReceiver {
-    head: watch::Receiver<FeedHead>,
-    _waiting: Option<Waiting>,
-}
-
-/// A receiver that does not count as waiting.
-impl From<watch::Receiver<FeedHead>> for HeadReceiver {
-    fn from(head: watch::Receiver<FeedHead>) -> Self {
-        Self { head, _waiting: None }
-    }
-}
-
-impl Deref for HeadReceiver {
-    type Target = watch::Receiver<FeedHead>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.head
-    }
-}
-
-impl DerefMut for HeadReceiver {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.head
-    }
-}
-
 #[derive(Debug, Default)]
 struct Ring {
     batches: VecDeque<Arc<Published>>,
@@ -213,7 +174,6 @@ pub struct Feed {
     /// The bytes that were published since a reader last read the ring or was woken.
     unread_bytes: AtomicUsize,
     sleepers: Sleepers,
-    pub(crate) waiters: Arc<Waiters>,
     permissions: watch::Sender<()>,
 }
 
@@ -227,7 +187,6 @@ impl Feed {
             ring: RwLock::default(),
             unread_bytes: AtomicUsize::new(0),
             sleepers,
-            waiters: Arc::default(),
             permissions: watch::Sender::default(),
         }
     }
@@ -244,7 +203,6 @@ impl Feed {
     }
 
     /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
-    /// Only cursors may call it, because their [`HeadReceiver`] counts them as waiting.
     pub(crate) fn sleep(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
         self.sleepers.add(topic, range, after)
     }
@@ -263,9 +221,7 @@ impl Feed {
     ) -> impl Future<Output = ()> + use<> {
         let sleep = |range| self.sleep(Topic::Events, range, after.value());
         let sleepers: Option<Vec<Sleeper>> = streams.iter().map(sleep).collect();
-        let waiting = self.begin_wait();
         async move {
-            let _waiting = waiting;
             let Some(sleepers) = sleepers else { return };
             let mut all: Vec<_> =
                 sleepers.iter().map(|sleeper| Box::pin(sleeper.woken())).collect();
@@ -277,21 +233,10 @@ impl Feed {
         }
     }
 
-    /// The position of the feed, with notifications of changes. The receiver counts as [`Waiting`].
+    /// The position of the feed, with notifications of changes.
     #[must_use]
-    pub fn subscribe(&self) -> HeadReceiver {
-        HeadReceiver { head: self.head.subscribe(), _waiting: Some(self.begin_wait()) }
-    }
-
-    /// Like [`Feed::subscribe`], but a change may arrive a heartbeat late, unless a read index covers it.
-    #[must_use]
-    pub fn subscribe_passively(&self) -> watch::Receiver<FeedHead> {
+    pub fn subscribe(&self) -> watch::Receiver<FeedHead> {
         self.head.subscribe()
-    }
-
-    /// Counts a reader as waiting that polls, or that waits for something else than the feed.
-    pub fn begin_wait(&self) -> Waiting {
-        self.waiters.add()
     }
 
     /// The position of the feed.
@@ -493,25 +438,6 @@ mod tests {
         let batch = Published { notices: 1, noticed: vec!["b".to_owned()], ..Published::default() };
         feed.publish(LogIndex::new(1), batch);
         assert_eq!(sleepers.map(|sleeper| sleeper.unmatched_through().1), [false, true]);
-    }
-
-    #[test]
-    fn only_the_first_wait_wakes_the_driver_and_only_for_a_deferred_commit() {
-        let (feed, (wake, woken)) = (Feed::new(FeedHead::default()), std::sync::mpsc::channel());
-        feed.waiters.set_driver(move || wake.send(()).unwrap());
-        let state = || (feed.waiters.any(), woken.try_iter().count());
-        let subscribed = feed.subscribe();
-        assert_eq!(state(), (true, 0));
-        drop(subscribed);
-        feed.waiters.set_deferred_commit(true);
-        let _passive = feed.subscribe_passively();
-        assert_eq!(state(), (false, 0));
-        let appended = feed.appended(&["a"], Position::ZERO);
-        assert_eq!(state(), (true, 1));
-        drop(feed.subscribe());
-        assert_eq!(state(), (true, 0));
-        drop(appended);
-        assert_eq!(state(), (false, 0));
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl Handle {
         }
     }
 
-    /// Waits until this node has applied the log up to `index`, which is one of its read indexes.
+    /// Waits until this node has applied the log up to `index`.
     ///
     /// # Errors
     /// If the deadline passes or the node stops first.
@@ -147,7 +147,7 @@ impl Handle {
             return Ok(());
         }
         let began = Deadline::now();
-        let mut head = self.shared.feed.subscribe_passively();
+        let mut head = self.shared.feed.subscribe();
         let applied = head.wait_for(|head| head.index >= index);
         match within(deadline, applied).await {
             Some(Ok(_)) => {
@@ -175,7 +175,7 @@ impl Handle {
         }
         let response =
             completed.wait_for(|read| read.number >= number).await.map(|read| read.index);
-        let mut head = self.feed().subscribe_passively();
+        let mut head = self.feed().subscribe();
         if let Ok(index) = response
             && let Ok(head) = head.wait_for(|head| head.index >= index).await
         {

@@ -30,7 +30,7 @@ pub mod wire;
 
 pub use error::{Error, RestoreError};
 pub use faults::NodeFaults;
-pub use feed::{Feed, FeedHead, HeadReceiver, Published, Sleeper, Waiting};
+pub use feed::{Feed, FeedHead, Published, Sleeper};
 pub use handle::Handle;
 pub use handle::proposal::Proposal;
 pub use limits::lag::LAG_ENTRIES_MAX;

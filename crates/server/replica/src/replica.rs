@@ -8,7 +8,6 @@ mod apply_failure;
 mod archives;
 mod batch;
 mod clocks;
-mod commits;
 mod disk_space;
 mod interface;
 mod leaving;
@@ -40,7 +39,7 @@ use quorate_types::{Instant, LogIndex, LogTime, NodeId};
 use self::{
     archives::Archives,
     log_compactor::LogCompactor,
-    state::{Batch, Deferral, Members, OutageState, Purge, WaiterReservations},
+    state::{Batch, Members, OutageState, Purge, WaiterReservations},
     stored_log::StoredLog,
 };
 pub use self::{
@@ -106,7 +105,6 @@ impl Replica {
             members: Members { roster: recovered.roster, ..Members::default() },
             purge: Purge::default(),
             repair: Repair::new(config.repair, applied),
-            deferral: Deferral::default(),
             applier_progress_at: now,
             woken_at: now,
             config,
@@ -158,7 +156,6 @@ impl Replica {
             self.on_event(now, event, jobs);
         }
         self.step(now, Input::Tick, jobs);
-        self.update_deferral(now, jobs);
         let time = self.advance_log_clock(now);
         self.run_periodic_tasks(now, time, jobs);
         self.refuse_late(now, jobs);
@@ -261,7 +258,6 @@ impl Replica {
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::AcceptClockJump => self.accept_clock_jump(now, jobs),
             Event::Suspended(span) => self.cluster_clock.add_suspension(span),
-            Event::Awaited(is_awaited) => self.deferral.is_feed_idle = !is_awaited,
             Event::Leaving => self.on_leaving(now, jobs),
         }
     }
@@ -360,7 +356,6 @@ impl Replica {
     }
 
     fn on_applied(&mut self, now: Instant, report: AppliedReport, jobs: &mut Jobs) {
-        self.announce_changes(&report);
         self.applied = self.applied.max(report.index);
         self.applier_progress_at = now;
         self.compactor.applied(report.index);

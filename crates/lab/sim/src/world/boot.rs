@@ -238,8 +238,6 @@ impl World {
             grown,
             leaderless_since: None,
             must_refuse: false,
-            deferred: Default::default(),
-            requested: Default::default(),
         }
     }
 

@@ -22,7 +22,7 @@ use quorate_replica::{
 use quorate_state_machine::{Machine, MachineConfig, PlantedPanic};
 use quorate_storage::{Disks, Wal, WalOptions};
 use quorate_store::{Damage, files::MemoryFiles};
-use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng, Term};
+use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
 
 use super::{
     actors::{clients::Attempt, owners::Owners},
@@ -151,10 +151,6 @@ pub(super) struct Process {
     pub(super) leaderless_since: Option<(Instant, Instant)>,
     /// Whether that was too long for serving, at its last turn.
     pub(super) must_refuse: bool,
-    /// The last entry that it has acknowledged while it deferred commits, with its own term.
-    pub(super) deferred: (Term, LogIndex),
-    /// The end of its log at its last append response that did not defer them.
-    pub(super) requested: (Term, LogIndex),
 }
 
 /// What the threads of a process keep for repairs.

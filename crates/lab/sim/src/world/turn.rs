@@ -3,7 +3,7 @@
 
 use crate::invariants::Broken;
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, forward_response::answer};
-use quorate_raft::{Append, AppendResult, Message, RoleKind};
+use quorate_raft::{Append, RoleKind};
 use quorate_replica::{
     calls::Reply,
     limits::{disk_space::Shortage, event_space::EventLimit},
@@ -65,10 +65,6 @@ impl World {
             events.push(Event::DiskStalled(stalled));
         }
         process.collect_damage(&mut events);
-        let is_awaited = self.readers.any_open_at(node, boot.count);
-        if is_awaited != process.replica.is_awaited() {
-            events.push(Event::Awaited(is_awaited));
-        }
         let promised = process.promised(&events);
         let mut jobs = Jobs::default();
         let renewed = renewals(shown, &events);
@@ -90,7 +86,6 @@ impl World {
             return Err(Broken::new("committed-agrees", message));
         }
         self.check_turn(node, &jobs)?;
-        self.check_deferral(node, is_awaited, &jobs)?;
         self.check_levels(node, &jobs)?;
         self.check_stopped(node, &jobs)?;
         self.check_retained(node, &jobs.repair)?;
@@ -130,30 +125,6 @@ impl World {
         self.checks.times.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
         let grown = self.checks.stepped(node, raft, status, &process.grown, &durable)?;
         self.nodes[node].process.as_deref_mut().expect("as above").grown = grown;
-        Ok(())
-    }
-
-    /// Rule 37: a follower with an open reader has asked its leader for each commit that it deferred.
-    fn check_deferral(&mut self, node: usize, is_awaited: bool, jobs: &Jobs) -> Result<(), Broken> {
-        let process = self.nodes[node].process.as_deref_mut().expect("it took a turn");
-        let status = process.replica.status();
-        for (_, message) in &jobs.messages {
-            let Message::AppendResponse(response) = message else { continue };
-            if !response.defers_commit {
-                process.requested = process.requested.max((response.term, status.last));
-            } else if let AppendResult::Matched { match_index } = response.result {
-                process.deferred = process.deferred.max((response.term, match_index));
-            }
-        }
-        let follows = status.leader.is_some() && status.role == RoleKind::Follower;
-        let covered = process.requested.max((status.term, status.commit));
-        if is_awaited && follows && process.deferred > covered {
-            let id = node + 1;
-            let index = process.deferred.1;
-            let message =
-                format!("n{id} has a reader, and has not asked for the commit of {index:?}");
-            return Err(Broken::new("waiter-is-notified", message));
-        }
         Ok(())
     }
 

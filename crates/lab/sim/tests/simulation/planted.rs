@@ -85,8 +85,6 @@ planted! {
     a_leader_that_counts_its_own_append_early: OwnAppendCountedEarly by "committed-is-durable";
     an_old_term_that_is_committed_by_count: OldTermCommittedByCount by "commit-own-term";
     a_heartbeat_that_commits_blindly: HeartbeatCommitsBlindly by "committed-never-changes" | "committed-is-durable";
-    a_read_index_that_commits_blindly: ReadIndexCommitsBlindly by "committed-never-changes" | "committed-is-durable" | "committed-agrees";
-    a_waiting_follower_that_does_not_ask_for_the_commit: DeferredCommitNotRequested by "waiter-is-notified";
     a_read_without_a_quorum: ReadWithoutQuorum by "renewal-by-leader" | "read-index-is-current";
     a_read_that_joins_an_earlier_round: ReadJoinsEarlierRound by "read-index-is-current";
     a_read_before_the_first_commit: ReadBeforeFirstCommit by "read-index-is-current";

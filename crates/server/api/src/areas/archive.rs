@@ -73,7 +73,6 @@ async fn stream(
     queue: Queue<FollowLogResponse>,
 ) -> Result<(), Refusal> {
     let mut heartbeat_at = Instant::now();
-    let _waiting = node.feed().begin_wait();
     loop {
         let committed = node.commit_index();
         if after < committed || heartbeat_at <= Instant::now() {

@@ -165,10 +165,7 @@ impl Api {
         request: StateHashRequest,
         call: Call,
     ) -> Result<StateHashResponse, Refusal> {
-        match request.revision {
-            0 => self.node.learn_deferred_commits().await,
-            revision => self.try_to_reach(revision).await,
-        }
+        self.try_to_reach(request.revision).await;
         let revision = Revision::new(request.revision);
         let hash = move |view: &View| view.state_hash(revision).map_err(to_refusal);
         let response = self.scan_for_hash(&call, hash).await?;

@@ -254,7 +254,6 @@ impl Kafka<'_> {
     async fn wait_for_records(self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
         let now = Instant::now();
         let until = now.checked_add(fetch.wait).unwrap_or(now);
-        self.api.learn_deferred_commits().await;
         let fetch = Arc::new(fetch);
         let mut catch_up = None;
         let mut is_due = false;

@@ -105,13 +105,6 @@ impl Api {
         revision(&self.node.view(), Keyspace::User).map(Revision::value)
     }
 
-    /// Call this before [`Api::local_revision`] becomes the start of a watch. The watch would otherwise
-    /// deliver writes that were acknowledged up to a heartbeat before it.
-    pub async fn learn_deferred_commits(&self) {
-        // Boxed, so that an idle stream stays small.
-        boxed(self.node.learn_deferred_commits()).await;
-    }
-
     /// Tries to catch up if this node lacks a revision that a request names. It may be committed.
     pub(crate) async fn try_to_reach(&self, revision: u64) {
         if revision != 0 && self.local_revision().is_ok_and(|local| local < revision) {

@@ -65,7 +65,6 @@ impl Scan {
     /// until the deadline. A large state takes longer.
     pub(crate) async fn wait_for(&self, index: LogIndex, deadline: Option<Instant>) {
         let wanted = Some(index.max(self.node.feed().head().index));
-        let _waiting = self.node.feed().begin_wait();
         let left = |end: Instant| end.saturating_duration_since(Instant::now()) / 2;
         let limit = deadline.map_or(FRESH_WAIT, left);
         let mut scanned = self.scanned.subscribe();

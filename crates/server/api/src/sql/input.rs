@@ -16,7 +16,7 @@ use quorate_proto::{
     event::v1::EventFilter,
     refusal,
 };
-use quorate_replica::{Handle, Waiting, streaming::catch_up};
+use quorate_replica::{Handle, streaming::catch_up};
 use quorate_sql::Selection;
 use quorate_state_machine::{Block, Error, EventPage, Head, View};
 use quorate_store::StoreError;
@@ -53,8 +53,6 @@ struct Removed {
 #[derive(Debug)]
 pub struct Input {
     node: Handle,
-    /// A query also waits between its reads.
-    _waiting: Waiting,
     pool: Pool,
     selections: Arc<[Selection]>,
     follows_log_time: bool,
@@ -87,7 +85,6 @@ impl Input {
         follows_log_time: bool,
     ) -> Self {
         Self {
-            _waiting: node.feed().begin_wait(),
             node,
             pool: pool.clone(),
             selections: selections.into(),

@@ -248,7 +248,6 @@ impl Watches {
     }
 
     async fn request(&mut self, request: WatchRequest) -> Result<(), Status> {
-        self.translator.api.learn_deferred_commits().await;
         let revision = self.revision()?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create, revision).await?,

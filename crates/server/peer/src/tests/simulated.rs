@@ -346,7 +346,7 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         let is_forward = |event| matches!(event, Event::Forwarded(ONE, _)).then_some(());
         two.wait("forward", is_forward).await;
         let result = Some(answer::Result::ReadIndex(5));
-        let responses = vec![Answer { sequence, result, expected_term: 1, read_term: 0 }];
+        let responses = vec![Answer { sequence, result, expected_term: 1, ..Answer::default() }];
         two.transport().answer(ONE, ForwardResponse { answers: responses.clone() });
         let answered = one.wait("answer", |event| match event {
             Event::Answered(response) => Some(response.answers),

@@ -119,7 +119,7 @@ impl AppendSender<'_> {
                 ProgressState::Replicate(inflight) if more && !inflight.is_full(self.config) => {
                     self.config.append_bytes_max
                 }
-                ProgressState::Replicate(_) if progress.awaits(self.commit) => {
+                ProgressState::Replicate(_) if progress.commit_sent < self.commit => {
                     self.send_commit(to, progress, ready);
                     return;
                 }

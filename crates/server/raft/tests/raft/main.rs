@@ -3,7 +3,6 @@
 
 mod checks;
 mod damage;
-mod deferred_commits;
 mod disk;
 mod lag;
 mod members;

@@ -76,12 +76,7 @@ pub(crate) fn append(
 
 pub(crate) fn matched(term: u64, index: u64) -> Message {
     let result = AppendResult::Matched { match_index: i(index) };
-    Message::AppendResponse(AppendResponse {
-        term: t(term),
-        round: 0,
-        result,
-        defers_commit: false,
-    })
+    Message::AppendResponse(AppendResponse { term: t(term), round: 0, result })
 }
 
 pub(crate) fn heartbeat(term: u64, commit: u64) -> Message {

@@ -382,7 +382,7 @@ fn leaders_go_back_one_exchange_for_each_conflicting_term() {
     // The follower's run of term 2 covers what the leader has of term 1: all of it is skipped.
     let mut network = leader(3, &[1, 1, 1, 1, 1]);
     let result = AppendResult::Conflict { rejected: i(5), index: i(2), term: t(2) };
-    let response = AppendResponse { term: t(2), round: 0, result, defers_commit: false };
+    let response = AppendResponse { term: t(2), round: 0, result };
     network.inject(2, 1, Message::AppendResponse(response));
     let probes = network.sent(1).into_iter().filter_map(|(_, message)| match message {
         Message::AppendRequest(request) => Some(request.prev_index),

@@ -39,12 +39,8 @@ fn run(seed: u64) -> String {
     let mut rng = Rng::new(seed).stream("schedule");
     let size = [1, 2, 3, 3, 3, 5][usize::try_from(rng.below(6)).expect("small")];
     let mut network = cluster(seed, size, &mut rng);
-    let mut commits = Rng::new(seed).stream("commits");
     for _ in 0..ACTIONS {
         act(&mut network, size, &mut rng);
-        if !seed.is_multiple_of(3) {
-            defer_or_read(&mut network, size, &mut commits);
-        }
         if seed % 2 == 1 && rng.below(10) == 0 {
             let (voters, learners) = (1..=size).map(n).partition(|_| rng.below(3) > 0);
             network.step(network.leader().unwrap_or(1), Input::ChangeMembers { voters, learners });
@@ -126,18 +122,6 @@ fn act(network: &mut Network, size: u64, rng: &mut Rng) {
             let stalled = rng.below(2) == 0;
             network.step(id, Input::DiskStalled(stalled));
         }
-    }
-}
-
-/// Sometimes changes whether a member defers commits, or gives it the read index of any leader.
-fn defer_or_read(network: &mut Network, size: u64, rng: &mut Rng) {
-    let (id, other) = (1 + rng.below(size), network.raft(1 + rng.below(size)).status());
-    match rng.below(20) {
-        0 => network.step(id, Input::DeferCommits(rng.below(3) > 0)),
-        1 | 2 if other.leader_ready => {
-            network.step(id, Input::ReadIndex { term: other.term, index: other.commit });
-        }
-        _ => {}
     }
 }
 

@@ -63,12 +63,8 @@ impl Leader {
 
     fn matched(&mut self, index: u64) -> Ready {
         let result = AppendResult::Matched { match_index: i(index) };
-        let message = Message::AppendResponse(AppendResponse {
-            term: Term::new(2),
-            round: 0,
-            result,
-            defers_commit: false,
-        });
+        let message =
+            Message::AppendResponse(AppendResponse { term: Term::new(2), round: 0, result });
         self.step(Input::Message { from: n(2), message })
     }
 }

@@ -280,11 +280,6 @@ impl Calls {
         !self.indexes.queue.is_empty()
     }
 
-    /// Whether any call is parked in the state machine.
-    pub(crate) fn any_parked(&self) -> bool {
-        !self.indexes.parked.is_empty()
-    }
-
     /// Whether a call waits for a leader.
     pub(crate) fn is_queued(&self, sequence: u64) -> bool {
         self.indexes.queue.contains(&sequence)

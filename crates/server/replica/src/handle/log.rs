@@ -18,8 +18,8 @@ use quorate_proto::{
 use quorate_raft::{Entry, Payload};
 use quorate_types::{Duration, LogIndex, NodeId, lock};
 
-/// How long a caller that needs no leader waits for a deferred commit.
-const DEFERRED_COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a caller that needs no leader waits for one.
+const OPTIONAL_BARRIER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Handle {
     /// The highest index that this node knows to be committed. Cheaper than [`Handle::status`].
@@ -28,17 +28,9 @@ impl Handle {
         lock(&self.shared.status).commit
     }
 
-    /// Tries to apply the commits that this follower has deferred. It is for callers that need no
-    /// leader, but whose clients would be surprised by a state that is a heartbeat old.
-    pub async fn learn_deferred_commits(&self) {
-        if self.shared.feed.waiters.has_deferred_commit() && self.leader().is_some() {
-            self.try_read_barrier().await;
-        }
-    }
-
     /// Tries for half a second to apply all commits. The state stays stale if no leader answers.
     pub async fn try_read_barrier(&self) {
-        let _or_stale = self.read_barrier(Some(Instant::now() + DEFERRED_COMMIT_TIMEOUT)).await;
+        let _or_stale = self.read_barrier(Some(Instant::now() + OPTIONAL_BARRIER_TIMEOUT)).await;
     }
 
     /// Returns at the next step of a purge that may wait for old views of the state.

@@ -191,8 +191,6 @@ pub enum Event {
     /// Whether this node's disk has too little free space; repeated every second while it has, or
     /// while deletions or events are limited.
     Space(Option<Shortage>),
-    /// Whether a stream, a query or a call waits for the feed. Until this event, one is assumed to.
-    Awaited(bool),
     /// This node will stop soon: its waiting calls continue on another node.
     Leaving,
     /// An operator accepts the jump of the clocks.
@@ -279,10 +277,6 @@ pub struct AppliedReport {
     pub(crate) timers_left: bool,
     /// How far log time is ahead of the clocks since a repair.
     pub(crate) time_offset: Duration,
-    /// Whether the permissions may have changed.
-    pub(crate) permissions_changed: bool,
-    /// Whether the instance of a node in the registry has changed.
-    pub(crate) nodes_changed: bool,
     /// The roster, if it may have changed.
     pub roster: Option<Arc<Roster>>,
     /// Whether the cluster is founded.

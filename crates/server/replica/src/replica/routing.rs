@@ -226,7 +226,7 @@ impl Replica {
         response: ForwardResponse,
         jobs: &mut Jobs,
     ) {
-        for Answer { sequence, result, expected_term, read_term } in response.answers {
+        for Answer { sequence, result, expected_term, .. } in response.answers {
             if !self.calls.awaits(sequence, from, Term::new(expected_term)) {
                 continue; // The response belongs to an abandoned attempt.
             }
@@ -236,14 +236,7 @@ impl Replica {
                     continue;
                 }
                 None => continue,
-                Some(answer::Result::ReadIndex(index)) => {
-                    let term = Term::new(read_term);
-                    let index = LogIndex::new(index);
-                    if index > self.raft.hard_state().commit {
-                        self.step(now, Input::ReadIndex { term, index }, jobs);
-                    }
-                    Reply::ReadIndex(index)
-                }
+                Some(answer::Result::ReadIndex(index)) => Reply::ReadIndex(LogIndex::new(index)),
                 Some(answer::Result::RenewedTtlMs(ttl)) => {
                     Reply::Renewed(Duration::from_millis(ttl))
                 }
@@ -285,8 +278,7 @@ impl Replica {
         let Some(route) = self.routes.remove(&ticket) else { return };
         match outcome {
             ProposeOutcome::Accepted { index, term } => {
-                if let Route::Remote { from, term: expected, .. } = route {
-                    self.raft.announce_commit_to(from, index);
+                if let Route::Remote { term: expected, .. } = route {
                     assert_eq!(term, expected, "a proposal is accepted only in its expected term");
                     let accepted = Accepted { index: index.value(), term: term.value() };
                     respond_to(jobs, &route, answer::Result::Accepted(accepted));
@@ -317,11 +309,8 @@ impl Replica {
             (ReadOutcome::Ready { index }, Route::Local { sequence }) => {
                 self.reply(sequence, Reply::ReadIndex(index), jobs);
             }
-            (ReadOutcome::Ready { index }, Route::Remote { from, sequence, .. }) => {
-                let result = Some(answer::Result::ReadIndex(index.value()));
-                let read_term = self.raft.hard_state().term.value();
-                let response = Answer { sequence, result, expected_term: 0, read_term };
-                jobs.answers.entry(from).or_default().answers.push(response);
+            (ReadOutcome::Ready { index }, route @ Route::Remote { .. }) => {
+                respond_to(jobs, &route, answer::Result::ReadIndex(index.value()));
             }
             (ReadOutcome::Ready { index }, Route::Renewal { session, origin_route }) => {
                 self.lessor.confirmed(now, session);
@@ -595,6 +584,6 @@ fn not_leader(leader: Option<NodeId>) -> Refusal {
 fn respond_to(jobs: &mut Jobs, route: &Route, result: answer::Result) {
     let Route::Remote { from, sequence, term } = *route else { return };
     let response =
-        Answer { sequence, result: Some(result), expected_term: term.value(), read_term: 0 };
+        Answer { sequence, result: Some(result), expected_term: term.value(), ..Answer::default() };
     jobs.answers.entry(from).or_default().answers.push(response);
 }

@@ -65,7 +65,6 @@ pub struct Replica {
     pub(super) members: Members,
     pub(super) purge: Purge,
     pub(super) repair: Repair,
-    pub(super) deferral: Deferral,
     /// When the applier last reported progress or had nothing to do.
     pub(super) applier_progress_at: Instant,
     pub(super) woken_at: Instant,
@@ -97,17 +96,6 @@ impl Route {
             Self::Own => false,
         }
     }
-}
-
-/// Whether this node defers commits (`commits.rs`).
-#[derive(Debug, Default)]
-pub(super) struct Deferral {
-    /// Whether the last [`Event::Awaited`](super::Event::Awaited) has reported that nothing waits.
-    pub(super) is_feed_idle: bool,
-    /// The earliest time at which the node defers again.
-    pub(super) from: Instant,
-    /// The value of the last `Input::DeferCommits`.
-    pub(super) is_on: bool,
 }
 
 /// The roster, and what this replica has done about it.

@@ -320,7 +320,7 @@ fn a_late_refusal_of_an_earlier_attempt_does_not_repeat_a_call() {
     world.cut.extend([(leader, follower), (leader, other)]);
     let refusal = refusal(Reason::NotLeader, "").encode_to_vec().into();
     let result = Some(answer::Result::Refusal(refusal));
-    let responses = vec![Answer { sequence: write, result, expected_term: 0, read_term: 0 }];
+    let responses = vec![Answer { sequence: write, result, expected_term: 0, ..Answer::default() }];
     let response = ForwardResponse { answers: responses };
     world.input(follower, Event::Answered { from: leader, response });
     world.pass_for(Duration::from_millis(100));

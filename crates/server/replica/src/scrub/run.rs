@@ -132,7 +132,6 @@ impl Handle {
 
     async fn pinned(&self, from: NodeId) -> Result<(LogIndex, View), &'static str> {
         let mut pins = self.shared.scrub.pins.subscribe();
-        let _waiting = self.feed().begin_wait();
         let taken = pins.wait_for(|pins| pins.get(&from).is_none_or(|pin| pin.view.is_some()));
         let taken = timeout(MARKER_TIMEOUT, taken).await.ok();
         taken.and_then(|pins| pins.ok()?.get(&from)?.view.clone()).ok_or("it lags behind the log")

@@ -200,7 +200,7 @@ fn share(
 ) -> Arc<NodeShared> {
     let feed = Feed::new(feed_head(machine.head()));
     let boot = quorate_runtime::seed();
-    let shared = Arc::new(NodeShared {
+    Arc::new(NodeShared {
         directory,
         data: Arc::new(data),
         log: wal.reader(),
@@ -250,14 +250,7 @@ fn share(
         wipe_steps: watch::Sender::new(()),
         fatal: watch::Sender::new(None),
         tuning,
-    });
-    let woken = Arc::downgrade(&shared);
-    shared.feed.waiters.set_driver(move || {
-        if let Some(shared) = woken.upgrade() {
-            shared.send(Event::Awaited(true));
-        }
-    });
-    shared
+    })
 }
 
 /// Recovers the replica, and connects its driver to the applier, the log and the repair worker.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use crate::{
     FeedHead, Handle, Published, Sleeper,
     feed::Topic,
-    feed::is_of_node,
     streaming::{
         cursor::Cursor,
         steps::{CursorCore, Local, Piece, Source},
@@ -107,12 +106,6 @@ impl<N: Local> Source for Changes<N> {
 
     fn kind(&self) -> ReaderKind {
         if self.filter.keyspace == Keyspace::User { ReaderKind::Keys } else { Self::KIND }
-    }
-
-    /// Every client watches the nodes, so no follower could defer a commit otherwise.
-    fn is_announced(&self) -> bool {
-        let ChangeFilter { keyspace, range, .. } = &self.filter;
-        is_of_node(*keyspace, &range.start) && *range == KeyRange::prefix(&range.start)
     }
 
     fn number(read_position: ChangePosition) -> u64 {

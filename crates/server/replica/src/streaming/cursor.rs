@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    FeedHead, Handle, HeadReceiver,
+    FeedHead, Handle,
     streaming::{
         queue::READ_BYTES,
         steps::{CursorCore, CursorStep, Source, Update},
@@ -48,7 +48,7 @@ const PROGRESS_DELAY: Duration = Duration::from_millis(100);
 /// The position of a reader in a source.
 pub struct Cursor<S: Source> {
     core: CursorCore<S>,
-    head: HeadReceiver,
+    head: watch::Receiver<FeedHead>,
     reader: Option<Reader>,
     /// The node that confirms the live end.
     node: Option<Handle>,
@@ -69,26 +69,24 @@ type Confirming = Pin<Box<dyn Future<Output = FeedHead> + Send>>;
 impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Starts after a position, in history. The first update that reaches the live end reports it.
     #[must_use]
-    pub fn catching_up(source: S, head: impl Into<HeadReceiver>, after: S::Position) -> Self {
-        let head: HeadReceiver = head.into();
+    pub fn catching_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
         let core = CursorCore::catching_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
 
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
-    pub fn caught_up(source: S, head: impl Into<HeadReceiver>, after: S::Position) -> Self {
-        let head: HeadReceiver = head.into();
+    pub fn caught_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
         let core = CursorCore::caught_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
 
     /// Runs `core` while `head` changes. The end of the feed counts as the live end.
     #[must_use]
-    pub fn new(core: CursorCore<S>, head: impl Into<HeadReceiver>) -> Self {
+    pub fn new(core: CursorCore<S>, head: watch::Receiver<FeedHead>) -> Self {
         Self {
             core,
-            head: head.into(),
+            head,
             reader: None,
             node: None,
             confirming: None,
@@ -103,12 +101,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// in the node's metrics.
     #[must_use]
     pub fn of(core: CursorCore<S>, node: &Handle) -> Self {
-        let head = if core.source().is_announced() {
-            node.feed().subscribe_passively().into()
-        } else {
-            node.feed().subscribe()
-        };
-        let cursor = Self::new(core, head).measured(node.metrics());
+        let cursor = Self::new(core, node.feed().subscribe()).measured(node.metrics());
         Self { node: Some(node.clone()), ..cursor }
     }
 

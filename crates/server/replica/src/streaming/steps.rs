@@ -48,12 +48,6 @@ pub trait Source: Clone {
         Self::KIND
     }
 
-    /// Whether the leader announces each commit with an item of this source. Its reader then does not
-    /// keep a follower from deferring the others (decision 80).
-    fn is_announced(&self) -> bool {
-        false
-    }
-
     /// A position as a number in that unit.
     fn number(read_position: Self::Position) -> u64;
 

@@ -6,7 +6,6 @@
 use crate::{
     Directory, Feed, FeedHead, Published,
     calls::is_internal,
-    feed::is_of_node,
     replica::{AppliedReport, Loaded},
 };
 use quorate_proto::command::v1::{Origin, Outcome, Reason, outcome};
@@ -50,8 +49,6 @@ pub fn complete(
     if head.auth != before.auth {
         feed.permissions_changed();
     }
-    let nodes_changed =
-        applied.changes.iter().any(|change| is_of_node(change.keyspace, &change.kv.key));
     if applied.leapt {
         feed.installed(feed_head(&head));
     } else {
@@ -80,8 +77,6 @@ pub fn complete(
         feature_level: applied.feature_level,
         timers_left: applied.next_timer.is_some_and(|timer| timer <= head.time),
         time_offset: head.time_offset,
-        permissions_changed: head.auth != before.auth || applied.leapt,
-        nodes_changed,
         ..AppliedReport::default()
     };
     let ours = |origin: &Origin| (NodeId::new(origin.node_id), origin.boot) == own;

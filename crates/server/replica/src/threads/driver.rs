@@ -119,13 +119,9 @@ impl Driver {
             events.push(Event::Damaged(self.damaged));
         }
         self.shared.collect_damage(&mut self.damage, events);
-        if self.shared.feed.waiters.any() != self.replica.is_awaited() {
-            events.push(Event::Awaited(!self.replica.is_awaited()));
-        }
         self.shared.metrics.observe_turn(events.len());
         let mut jobs = Jobs::default();
         self.replica.handle(now, wall, events.drain(..), &mut jobs);
-        self.publish_deferred_commit();
         // The outage is published first, so that a caller whose call it ends can read it.
         let outage_changed = self.publish_outage(jobs.role_changed || jobs.repair.status.is_some());
         self.execute(now, jobs);
@@ -133,16 +129,6 @@ impl Driver {
             self.publish_status();
         }
         self.clocks.check(now, &self.replica, &self.shared);
-    }
-
-    /// Lets the next wait wake this task, or handles one that began during the turn.
-    fn publish_deferred_commit(&mut self) {
-        let waiters = &self.shared.feed.waiters;
-        let has_deferred = self.replica.raft().has_deferred_commit();
-        waiters.set_deferred_commit(has_deferred);
-        if has_deferred && !self.replica.is_awaited() && waiters.any() {
-            self.again.push(Event::Awaited(true));
-        }
     }
 
     /// Waits for events, at most until the replica's next deadline.

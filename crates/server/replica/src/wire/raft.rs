@@ -212,7 +212,6 @@ pub fn append_response_to_pb(
         identity: Some(identity),
         term: response.term.value(),
         round: response.round,
-        defers_commit: response.defers_commit,
         ..Default::default()
     };
     match response.result {
@@ -289,8 +288,7 @@ pub fn append_response_from_pb(
     } else {
         AppendResult::Stale
     };
-    let defers_commit = response.defers_commit;
-    Ok(Message::AppendResponse(AppendResponse { term, round, result, defers_commit }))
+    Ok(Message::AppendResponse(AppendResponse { term, round, result }))
 }
 
 /// Encodes TimeoutNow.
@@ -503,8 +501,8 @@ mod tests {
             },
             AppendResult::Stale,
         ];
-        for (result, defers_commit) in results.into_iter().zip([true, false, true, false]) {
-            let response = AppendResponse { term: Term::new(3), round: 12, result, defers_commit };
+        for result in results {
+            let response = AppendResponse { term: Term::new(3), round: 12, result };
             let read = append_response_from_pb(&append_response_to_pb(identity(), &response));
             assert_eq!(read, Ok(Message::AppendResponse(response)));
         }

@@ -168,12 +168,6 @@ impl What {
 }
 
 impl Readers {
-    /// Whether a stream is open at this process of a node.
-    pub(in crate::world) fn any_open_at(&self, node: usize, boot: u64) -> bool {
-        let is_here = |reader: &&Reader| (reader.node, reader.boot) == (node, boot);
-        self.readers.iter().filter(is_here).any(|reader| reader.what.is_open())
-    }
-
     pub(in crate::world) fn new(settings: &Settings, rng: &Rng) -> Self {
         let own = rng.stream("readers");
         let breaks = rng.stream("readers' connections");

@@ -67,7 +67,6 @@ impl World {
         }
         if !self.readers.readers[at].what.is_open() {
             self.open_reader(at, place.clone());
-            self.wake(node, Duration::ZERO);
         }
         let head = place.feed.head();
         self.find_live_end(at, head);
