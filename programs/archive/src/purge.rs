@@ -13,7 +13,7 @@ use quorate_proto::cluster::v1::{ReportArchiveRequest, StatusRequest};
 use serde_json::json;
 
 use crate::{
-    archive::{Archive, Base, Contents, Cut, Moment},
+    archive::{Archive, Base, Contents, Cut, Error, Moment},
     args::Source,
     failure::Failure,
     keys::WriterKeyArgs,
@@ -82,17 +82,22 @@ impl PurgeArgs {
         if let Some(doomed_moments) = &doomed_moments {
             self.confirm(&format!("this deletes the moments {doomed_moments}"))?;
         }
+        let mut objects = 0;
         let (at, cut) = match planned {
             Some(planned) => planned,
-            None => self.plan_new_base(&client, &archive).await?,
+            None => {
+                objects += self.free_space(&archive, &contents).await?;
+                self.plan_new_base(&client, &archive).await?
+            }
         };
         archive.cut(&cut, self.keys.change_keys).await.map_err(|error| match error {
             error if error.is_fault() => Failure::failed(format!(
-                "nothing was deleted, because {error}; put back a good copy, or name a later time with --before"
+                "the purge is incomplete, because {error}; put back a good copy, or name a later time with --before"
             )),
             error => error.into(),
         })?;
-        let (swept, objects) = archive.sweep().await?;
+        let (swept, swept_objects) = archive.sweep().await?;
+        objects += swept_objects;
         if let Err(why) = ensure_hash(&client, &archive, at).await {
             eprintln!("warning: `verify` fails until an archiver has recorded a hash: {why}");
         }
@@ -128,6 +133,29 @@ impl PurgeArgs {
         Ok(None)
     }
 
+    /// Deletes what is older than the newest sound base, because the volume may be too full for a
+    /// new one. Returns the number of deleted objects.
+    async fn free_space(&self, archive: &Archive, contents: &Contents) -> Result<usize, Error> {
+        for base in contents.bases.iter().skip(1).rev() {
+            match self.cut_if_reached(archive, base).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                // The new base replaces whatever is wrong with this one.
+                Err(error) if error.is_fault() || matches!(error, Error::Key(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let (_, objects) = archive.sweep().await?;
+        Ok(objects)
+    }
+
+    /// Returns false if the chain has not reached the base.
+    async fn cut_if_reached(&self, archive: &Archive, base: &Base) -> Result<bool, Error> {
+        let Some(cut) = archive.plan_cut(base).await? else { return Ok(false) };
+        archive.cut(&cut, self.keys.change_keys).await?;
+        Ok(true)
+    }
+
     async fn plan_new_base(
         &self,
         client: &Client,
@@ -147,7 +175,7 @@ impl PurgeArgs {
             }
             recent_after = recent_after.min(base.at.index);
         }
-        Err(Failure::failed("nothing was deleted, because the archiver lags; try again later"))
+        Err(Failure::failed("the purge is incomplete, because the archiver lags; try again later"))
     }
 
     fn confirm(&self, effect: &str) -> Result<(), Failure> {

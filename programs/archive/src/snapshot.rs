@@ -43,14 +43,14 @@ impl Snapshot {
     }
 
     pub(crate) async fn upload(mut self) -> Result<Base, Failure> {
-        if let Err(failure) = self.copy().await {
+        let copied = self.copy().await;
+        if copied.is_err() {
             self.writer.abandon().await;
-            return Err(failure);
         }
-        Ok(self.writer.finish().await?)
+        copied
     }
 
-    async fn copy(&mut self) -> Result<(), Failure> {
+    async fn copy(&mut self) -> Result<Base, Failure> {
         let mut chunks = 0;
         let mut bytes = 0;
         loop {
@@ -60,7 +60,9 @@ impl Snapshot {
                     bytes += chunk.data.len() as u64;
                     self.writer.write(chunk.data).await?;
                 }
-                Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => return Ok(()),
+                Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => {
+                    return Ok(self.writer.finish().await?);
+                }
                 _ => {
                     return Err(Failure::failed(
                         "the node's snapshot arrived damaged or incomplete",

@@ -3,7 +3,7 @@
 //! A base is a chain of parts and a description, which is written last. Parts are objects of their
 //! own, so memory is bounded, each one is retried alone, and no unfinished upload stays hidden.
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, iter, mem};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,7 +24,7 @@ use super::{
     open::Archive,
 };
 use crate::{
-    store::StoreError,
+    store::{Store, StoreError},
     units::{from_timestamp, now_ms},
 };
 
@@ -142,16 +142,17 @@ impl BaseWriter {
             self.upload().await?;
         }
         self.drain_uploads_to(0).await?;
-        let archive = &self.archive;
         let name = &self.name;
-        persist(|| archive.write(name, &self.description)).await?;
+        let (data, _) = self.archive.seal(name, self.description.clone(), Vec::new()).await?;
+        create(&self.archive.store, name, &data).await?;
         Ok(Base::new(name.clone(), self.description.clone()))
     }
 
-    /// Deletes the parts, if the store permits.
+    /// Deletes the parts, if the store permits. A failed write may have left the description too.
     pub(crate) async fn abandon(mut self) {
         self.uploads.shutdown().await;
-        let names = (0..self.description.parts).map(|number| names::part(&self.name, number));
+        let parts = (0..self.description.parts).map(|number| names::part(&self.name, number));
+        let names = iter::once(self.name.clone()).chain(parts);
         let _deleted = self.archive.store.delete(names.collect()).await;
     }
 
@@ -166,8 +167,7 @@ impl BaseWriter {
         self.drain_uploads_to(UPLOADS_MAX - 1).await?;
         let store = self.archive.store.clone();
         self.uploads.spawn(async move {
-            let write = persist(|| async { Ok(store.create(&name, data.clone()).await?) });
-            match timeout(PART_TIMEOUT, write).await {
+            match timeout(PART_TIMEOUT, create(&store, &name, &data)).await {
                 Ok(Ok(Some(found))) if found != data => {
                     Err(Error::damaged(&name, "the store has other bytes than were written"))
                 }
@@ -186,6 +186,11 @@ impl BaseWriter {
         }
         Ok(())
     }
+}
+
+/// Writes an object of a base. Retries while the store fails, unless it is full.
+async fn create(store: &Store, name: &str, data: &Bytes) -> Result<Option<Bytes>, Error> {
+    persist(|| async { store.create(name, data.clone()).await.map_err(Error::of_base) }).await
 }
 
 /// Reads the chunks of a base's snapshot.

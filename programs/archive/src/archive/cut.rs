@@ -56,7 +56,8 @@ impl Archive {
     /// Writes the mark, if what remains is restorable. A sweep must follow.
     pub(crate) async fn cut(&self, cut: &Cut, may_change_keys: bool) -> Result<(), Error> {
         self.prove(&cut.base, may_change_keys).await?;
-        self.write(&cut.start.name(), &cut.anchor).await
+        let archive = Self { store: self.store.with_reserve(), ..self.clone() };
+        archive.write(&cut.start.name(), &cut.anchor).await
     }
 
     /// Reads a base and the log from it to the next one, and checks their hashes, their order and

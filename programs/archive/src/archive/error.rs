@@ -52,6 +52,11 @@ impl Error {
         }
     }
 
+    /// For the writes of a base. Waiting for space would delay the retention, which frees it.
+    pub(super) fn of_base(error: StoreError) -> Self {
+        if error.is_full { Self::Refused(error.to_string()) } else { error.into() }
+    }
+
     /// For a program's first requests, where a denial is most likely a wrong setting.
     pub(super) fn at_start(error: StoreError) -> Self {
         if error.is_denied { Self::Refused(error.to_string()) } else { error.into() }

@@ -185,7 +185,7 @@ impl Follower {
         self.time_offset_ms = response.time_offset_ms;
         let changed = response.entries.iter().rfind(|entry| is_change(entry));
         let mut progress = self.shared.progress();
-        progress.cluster_ms = response.clock_ms;
+        progress.set_cluster_ms(response.clock_ms);
         progress.changed_index = progress.changed_index.max(changed.map_or(0, |entry| entry.index));
         drop(progress);
         for entry in response.entries {

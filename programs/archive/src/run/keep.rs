@@ -292,7 +292,6 @@ impl Keeper {
         let archive = self.shared.archive.clone();
         // A clock that jumps ahead while the archiver runs is not followed.
         let local_ms = now_ms().min(self.started_ms + millis(self.started.elapsed()));
-        let cluster_ms = self.shared.progress().cluster_ms;
         // The sweep of an earlier cut comes first, because it must not wait for a sound base.
         if self.needs_sweep {
             let (swept, objects) = archive.sweep().await?;
@@ -302,10 +301,17 @@ impl Keeper {
                 info!(objects, before_index = swept, "deleted old objects");
             }
         }
-        let fit = contents.bases.iter().filter(|base| !self.unfit.contains(&base.name));
-        let fit = Vec::from_iter(fit.cloned());
-        let oldest = self.schedule.oldest_needed(&fit, local_ms, cluster_ms);
-        let Some(base) = oldest.filter(|base| base.at.index > contents.start) else {
+        // A full store may have stopped the chain before a base. An older one must serve then.
+        let reached = self.shared.progress().tip.last.index;
+        let mut candidates = contents.bases.clone();
+        candidates.retain(|base| base.at.index > contents.start && base.at.index <= reached);
+        candidates.retain(|base| !self.unfit.contains(&base.name));
+        // The cluster's clock matters only if a base is old by the archiver's.
+        if self.schedule.oldest_needed(&candidates, local_ms, u64::MAX).is_none() {
+            return Ok(());
+        }
+        let cluster_ms = self.shared.cluster_ms().await;
+        let Some(base) = self.schedule.oldest_needed(&candidates, local_ms, cluster_ms) else {
             return Ok(());
         };
         self.cut(base).await.inspect_err(|error| {

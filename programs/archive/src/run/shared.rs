@@ -6,7 +6,8 @@ use std::{
 };
 
 use quorate_client::{Client, Error, Reason};
-use quorate_proto::cluster::v1::{Archive as Record, ReportArchiveRequest};
+use quorate_proto::cluster::v1::{Archive as Record, ReportArchiveRequest, StatusRequest};
+use tokio::time::{Duration, Instant, timeout};
 
 use crate::{
     archive::{Archive, Contents, Tip},
@@ -14,6 +15,10 @@ use crate::{
     record,
     snapshot::Snapshot,
 };
+
+/// A followed log reports the cluster's clock each second. After this time without it, the cluster
+/// is asked, and has as long to answer.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct Shared {
     pub(super) client: Client,
@@ -32,10 +37,19 @@ pub(super) struct Progress {
     pub(super) changed_index: u64,
     /// The cluster's clock in its last response; it is paused during an outage.
     pub(super) cluster_ms: u64,
+    /// When that response arrived.
+    pub(super) cluster_ms_at: Option<Instant>,
     /// `None` until they were read.
     pub(super) contents: Option<Arc<Contents>>,
     /// The newest cut whose objects are all deleted.
     pub(super) swept: u64,
+}
+
+impl Progress {
+    pub(super) fn set_cluster_ms(&mut self, clock_ms: u64) {
+        self.cluster_ms = clock_ms;
+        self.cluster_ms_at = Some(Instant::now());
+    }
 }
 
 /// Why a report was not recorded.
@@ -81,6 +95,26 @@ impl Shared {
         let cluster_id = self.archive.cluster_id().to_owned();
         let request = ReportArchiveRequest { archive: Some(record), cluster_id, begins_base };
         Ok(self.client.cluster().report_archive(request).await?)
+    }
+
+    /// The cluster's clock, or its last known time. The follower reads nothing while the store is
+    /// full, so the retention cannot rely on its responses alone.
+    pub(super) async fn cluster_ms(&self) -> u64 {
+        let known_at = self.progress().cluster_ms_at;
+        if known_at.is_none_or(|then| then.elapsed() >= CLOCK_INTERVAL)
+            && let Ok(Ok(clock_ms)) = timeout(CLOCK_INTERVAL, self.ask_for_clock()).await
+        {
+            self.progress().set_cluster_ms(clock_ms);
+        }
+        self.progress().cluster_ms
+    }
+
+    /// Follows the log from its end, for one response. A node's status has only its own wall clock.
+    async fn ask_for_clock(&self) -> Result<u64, Error> {
+        let cluster = self.client.cluster();
+        let status = cluster.status(StatusRequest { local: true }).await?;
+        let end = status.nodes.iter().map(|node| node.applied_index).max().unwrap_or_default();
+        Ok(cluster.follow_log(self.archive.cluster_id(), end).next().await?.clock_ms)
     }
 
     /// Asks the members to keep the log from now on, and then for a snapshot.

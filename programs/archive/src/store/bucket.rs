@@ -157,7 +157,7 @@ async fn within<T>(
         Ok(result) => result.map_err(|error| failed(doing, name, &error)),
         Err(_) => {
             let message = format!("cannot {doing} {name}: no response from S3 within {limit:?}");
-            Err(StoreError { message, is_denied: false })
+            Err(StoreError { message, is_denied: false, is_full: false })
         }
     }
 }
@@ -190,5 +190,5 @@ fn failed(doing: &str, name: &str, error: &Error) -> StoreError {
     }
     let why = Vec::from_iter(why.split_whitespace()).join(" ");
     let message = format!("cannot {doing} {name}: {why}{advice}");
-    StoreError { message, is_denied: is_forbidden || lacks_bucket(error) }
+    StoreError { message, is_denied: is_forbidden || lacks_bucket(error), is_full: false }
 }

@@ -1,15 +1,18 @@
 //! Objects as files below a directory, which only their owner may read.
 //!
 //! A file is written and synced in the folder `tmp`, and then gets its name unless that is taken.
+//! A reserve file holds the space for the mark of a deletion, so that a full volume can be freed.
 
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, ErrorKind, Read as _, Write as _},
+    iter,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
+use quorate_types::Rng;
 use tempfile::NamedTempFile;
 
 use super::types::{Listed, OBJECT_BYTES_MAX, PAGE_NAMES, StoreError};
@@ -18,14 +21,23 @@ use super::types::{Listed, OBJECT_BYTES_MAX, PAGE_NAMES, StoreError};
 const UNFINISHED: &str = "tmp";
 const SUFFIX: &str = ".quorate-partial";
 
+/// The reserve file, and its size: a mark's block and its folders' entries, on any file system.
+const RESERVE: &str = "tmp/reserve";
+const RESERVE_BYTES: usize = 64 << 10;
+
 #[derive(Clone)]
 pub(super) struct Directory {
     root: PathBuf,
+    may_use_reserve: bool,
 }
 
 impl Directory {
     pub(super) const fn new(root: PathBuf) -> Self {
-        Self { root }
+        Self { root, may_use_reserve: false }
+    }
+
+    pub(super) fn with_reserve(&self) -> Self {
+        Self { may_use_reserve: true, ..self.clone() }
     }
 
     pub(super) async fn prepare(&self) -> Result<(), StoreError> {
@@ -37,22 +49,20 @@ impl Directory {
         matches!(self.run("find", "", |root, _| root.try_exists()).await, Ok(false))
     }
 
-    /// Returns false if the object exists.
+    /// Returns false if the object exists. That needs no space.
     pub(super) async fn create(&self, name: &str, data: Bytes) -> Result<bool, StoreError> {
+        let may_use_reserve = self.may_use_reserve;
         self.run("write", name, move |root, path| {
-            let folder = path.parent().unwrap_or(root);
-            make_folders(root, &root.join(UNFINISHED))?;
-            let mut file = NamedTempFile::with_suffix_in(SUFFIX, root.join(UNFINISHED))?;
-            file.write_all(&data)?;
-            file.as_file().sync_all()?;
-            make_folders(root, folder)?;
-            let is_new = match file.persist_noclobber(path) {
-                Ok(_) => true,
-                Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => false,
-                Err(failure) => return Err(failure.error),
+            let is_new = if path.try_exists()? {
+                false
+            } else if may_use_reserve {
+                write_from_reserve(root, path, &data)?
+            } else {
+                keep_reserve(root)?;
+                write_new(root, path, &data)?
             };
             // Also for an existing file: its writer may have died before this step.
-            File::open(folder)?.sync_all()?;
+            File::open(path.parent().unwrap_or(root))?.sync_all()?;
             Ok(is_new)
         })
         .await
@@ -114,6 +124,8 @@ impl Directory {
                     }
                 }
             }
+            // Another program may take the freed space before our next write, which tries this again.
+            let _kept = keep_reserve(root);
             Ok(())
         })
         .await
@@ -144,8 +156,51 @@ impl Directory {
                     | ErrorKind::NotADirectory
                     | ErrorKind::ReadOnlyFilesystem
             ),
+            is_full: is_full(&error),
         })
     }
+}
+
+/// Writes and syncs a file, and gives it its name. Returns false if that is taken.
+fn write_new(root: &Path, path: &Path, data: &[u8]) -> io::Result<bool> {
+    make_folders(root, &root.join(UNFINISHED))?;
+    let mut file = NamedTempFile::with_suffix_in(SUFFIX, root.join(UNFINISHED))?;
+    file.write_all(data)?;
+    file.as_file().sync_all()?;
+    make_folders(root, path.parent().unwrap_or(root))?;
+    match file.persist_noclobber(path) {
+        Ok(_) => Ok(true),
+        Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        Err(failure) => Err(failure.error),
+    }
+}
+
+/// Like [`write_new`], but gives up the reserve if the volume is full.
+fn write_from_reserve(root: &Path, path: &Path, data: &[u8]) -> io::Result<bool> {
+    match write_new(root, path, data) {
+        Err(error) if is_full(&error) => {
+            present(root, fs::remove_file(root.join(RESERVE)))?;
+            // A journaling file system reuses the blocks only once their release is durable.
+            File::open(root.join(UNFINISHED))?.sync_all()?;
+            write_new(root, path, data)
+        }
+        written => written,
+    }
+}
+
+/// Writes the reserve if it is absent. Its bytes are random, because a volume may compress files.
+fn keep_reserve(root: &Path) -> io::Result<()> {
+    let path = root.join(RESERVE);
+    if !path.try_exists()? {
+        let mut rng = Rng::new(0);
+        let words = iter::repeat_with(|| rng.next_u64().to_le_bytes());
+        write_new(root, &path, &Vec::from_iter(words.flatten().take(RESERVE_BYTES)))?;
+    }
+    Ok(())
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// `None` for an absent file. An absent root is an outage, not an empty archive.

@@ -82,6 +82,15 @@ impl Store {
         &self.url
     }
 
+    /// A handle whose writes succeed on a full volume. Use it only for the mark that a deletion needs.
+    pub(crate) fn with_reserve(&self) -> Self {
+        let backend = match &self.backend {
+            Backend::Bucket(bucket) => Backend::Bucket(bucket.clone()),
+            Backend::Directory(directory) => Backend::Directory(directory.with_reserve()),
+        };
+        Self { backend, ..self.clone() }
+    }
+
     /// Whether it is a directory that does not exist.
     pub(crate) async fn is_absent(&self) -> bool {
         match &self.backend {
@@ -105,7 +114,11 @@ impl Store {
         name: &str,
         data: Bytes,
     ) -> Result<Option<Bytes>, StoreError> {
-        let failed = |why| StoreError { message: format!("{name}: {why}"), is_denied: false };
+        let failed = |why| StoreError {
+            message: format!("{name}: {why}"),
+            is_denied: false,
+            is_full: false,
+        };
         #[cfg(test)]
         let fault = self.faults.lock().expect("no test panics with it").pop();
         #[cfg(test)]

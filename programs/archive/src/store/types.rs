@@ -13,6 +13,8 @@ pub(crate) struct StoreError {
     pub(super) message: String,
     /// The credentials or the location are wrong, so that waiting is unlikely to help.
     pub(crate) is_denied: bool,
+    /// The volume has no space.
+    pub(crate) is_full: bool,
 }
 
 /// An object in a listing.

@@ -2,6 +2,7 @@
 //!
 //! `QUORATE_PROGRAM` is the path of `quorate`. `.ci/conformance archive` tests S3 and faults.
 
+mod full;
 mod replay;
 mod rig;
 mod run;
