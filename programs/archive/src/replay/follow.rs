@@ -38,8 +38,8 @@ const CONTENTS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it keeps a view, and how many.
 const VIEW_INTERVAL: Duration = Duration::from_secs(5);
 const VIEWS_MAX: usize = 60;
-/// The standby counts as caught up for so long after it has seen the archive's end.
-const CAUGHT_UP_WINDOW: Duration = Duration::from_secs(1);
+/// The standby counts as being at the archive's end for so long after it has seen that.
+const AT_END_WINDOW: Duration = Duration::from_secs(1);
 /// How long it purges between two runs of entries.
 const PURGE_SLICE: Duration = Duration::from_millis(200);
 
@@ -54,7 +54,7 @@ pub(crate) struct FollowArgs {
     /// The standby's directory: empty, or that of an earlier `follow`
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// How often it prints its moment and its lag
+    /// How often it prints its moment and that moment's age
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::duration)]
     report_every: Duration,
     /// Get past a damaged object by another base, instead of exiting
@@ -371,23 +371,22 @@ impl Follower<'_> {
         }
     }
 
+    /// Reports only what the standby knows. An idle cluster and a dead archiver look alike from here,
+    /// so it never claims to have caught up with the cluster.
     fn report(&self, settings: &Settings) -> Result<(), Failure> {
         let at = self.replay.at();
         let checked = self.hashes_checked;
         let age_ms = units::now_ms().saturating_sub(at.time_ms);
-        // The last entry of an idle cluster is old, but no lag.
-        let since_end = self.at_end.map(|at_end| at_end.elapsed());
-        let is_caught_up = since_end.is_some_and(|span| span < CAUGHT_UP_WINDOW);
-        let lag_ms = since_end.map_or(age_ms, |span| age_ms.min(span.as_millis() as u64));
-        let [age, lag] = [age_ms, lag_ms].map(|ms| format!("{}.{}s", ms / 1_000, ms % 1_000 / 100));
+        let age = format!("{}.{}s", age_ms / 1_000, age_ms % 1_000 / 100);
+        let is_at_end = self.at_end.is_some_and(|at_end| at_end.elapsed() < AT_END_WINDOW);
+        let position = if is_at_end { "at the archive's end" } else { "behind the archive" };
         output::print(&match settings.format {
-            Format::Table => format!("{at}: age {age}, lag {lag}, hashes checked {checked}"),
+            Format::Table => format!("{at}: age {age}, {position}, hashes checked {checked}"),
             Format::Json | Format::Jsonl => json!({
                 "index": at.index,
                 "time": units::show_time(at.time_ms),
-                "caught_up": is_caught_up,
+                "at_archive_end": is_at_end,
                 "age_ms": age_ms,
-                "lag_ms": lag_ms,
                 "hashes_checked": checked,
                 "purge": self.directory.notes().purged,
             })

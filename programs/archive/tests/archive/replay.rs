@@ -198,6 +198,22 @@ fn verify_fails_for_a_lost_end_that_the_cluster_knows_and_without_a_hash() {
 }
 
 #[test]
+fn a_standby_whose_archiver_is_dead_reports_a_growing_age_and_never_that_it_has_caught_up() {
+    let rig = Rig::start();
+    drop(rig.archiver(""));
+    call(&rig, "kv put missing value");
+    let _standby = follow(&rig);
+    await_standby(&rig, "age_ms", 1_500);
+    let status = eventually("the archive's end", || {
+        let status = lines(&fs::read_to_string(rig.path("status")).ok()?).pop()?;
+        (status["at_archive_end"] == true).then_some(status)
+    });
+    assert!(status["index"].as_u64() < Some(rig.index()));
+    let fields = Vec::from_iter(status.as_object().expect("an object").keys());
+    assert_eq!(fields, ["age_ms", "at_archive_end", "hashes_checked", "index", "purge", "time"]);
+}
+
+#[test]
 fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     const SECRET: &str = "Zq8vXw3kP0mJ7hY";
     let mut rig = Rig::start();
