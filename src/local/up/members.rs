@@ -24,8 +24,8 @@ use quorate_proto::{
     auth::v1::StatusRequest,
     cluster::v1::{ListMembersRequest, Member, MemberState},
 };
-use quorate_storage::{DataDir, Identity};
-use quorate_types::{Duration, NodeId};
+use quorate_storage::Identity;
+use quorate_types::Duration;
 
 /// The ids of the removed nodes that had their data here, one per line.
 const REMOVED_FILE: &str = "removed";
@@ -48,19 +48,6 @@ fn directories(dir: &Path) -> Vec<(u64, PathBuf)> {
         (fs::metadata(dir.join("addresses")).and_then(|file| file.modified()).ok(), *id)
     });
     nodes
-}
-
-/// Gives a node that has become its own successor the id of that.
-pub(super) fn follow_successor(spec: &mut NodeSpec) {
-    if DataDir::former_ids(&spec.dir).iter().any(|id| id.value() == spec.id)
-        && let Ok(Some(identity)) = Identity::read(&spec.dir)
-        && let (old, new) = (spec.id, identity.node_id.value())
-        && old != new
-    {
-        say(format_args!("node {old} had a damaged log, and continues as node {new}"));
-        spec.id = new;
-        spec.bootstrap = false;
-    }
 }
 
 fn removed(dir: &Path) -> BTreeSet<u64> {
@@ -103,9 +90,7 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
         ));
     }
     for id in founders.iter().map(|founder| founder.id).filter(|id| !removed.contains(id)) {
-        let has_replaced =
-            |spec: &NodeSpec| DataDir::former_ids(&spec.dir).contains(&NodeId::new(id));
-        if specs.iter().all(|spec| spec.id != id && !has_replaced(spec)) {
+        if specs.iter().all(|spec| spec.id != id) {
             say(format_args!("node {id} has lost its data; run `quorate cluster replace {id}`"));
         }
     }

@@ -190,7 +190,6 @@ impl Supervisor {
                 return Ok(());
             }
         };
-        self.nodes.iter_mut().for_each(|(spec, _)| members::follow_successor(spec));
         let ready = leader.and_then(|leader| {
             directory.found()?;
             directory.write_endpoints(&self.specs(), self.tls.as_ref())?;
@@ -277,8 +276,7 @@ impl Supervisor {
         // The nodes that this `up` has started, as opposed to those started by hand.
         let mut own = BTreeSet::new();
         loop {
-            for (spec, _) in self.nodes.iter_mut().filter(|(_, process)| process.is_some()) {
-                members::follow_successor(spec);
+            for (spec, _) in self.nodes.iter().filter(|(_, process)| process.is_some()) {
                 own.insert(spec.id);
             }
             let follow = async {

@@ -7,9 +7,6 @@ use tokio::{process::Command, time::timeout};
 
 use crate::{LIMIT, PROGRAM, eventually};
 
-/// With these flags, a node with a damaged log stops instead of becoming its own successor.
-const NO_SUCCESSOR: [&str; 2] = ["--self-replace-interval", "0"];
-
 #[tokio::test]
 async fn an_emptied_directory_is_refused() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
@@ -44,7 +41,7 @@ async fn a_partly_emptied_directory_is_refused() {
     assert!(words.contains("no identity file") && words.contains("cluster replace"), "{words}");
 
     fs::remove_dir_all(cluster.data_dir(2).join("wal")).expect("it was there");
-    let words = refused(&cluster, 2, cluster.data_dir(2), &NO_SUCCESSOR).await;
+    let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
     assert!(words.contains("missing: the log") && words.contains("cluster replace"), "{words}");
 }
 
@@ -102,7 +99,7 @@ async fn a_bit_that_rots_in_the_last_write_of_an_idle_node_is_noticed_after_a_ki
     fs::write(&segment, bytes).expect("it is writable");
     // The state must not have the entry.
     fs::remove_file(cluster.data_dir(2).join("state/rows")).expect("it was there");
-    let words = refused(&cluster, 2, cluster.data_dir(2), &NO_SUCCESSOR).await;
+    let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
     assert!(words.contains("corrupt"), "{words}");
 }
 

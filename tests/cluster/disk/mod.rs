@@ -12,5 +12,5 @@ pub(crate) mod repair;
 pub(crate) mod rot;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
+pub(crate) mod start;
 pub(crate) mod stopped_member;
-pub(crate) mod successor;

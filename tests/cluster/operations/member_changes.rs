@@ -122,19 +122,7 @@ async fn a_wiped_disk_joins_only_as_a_successor() {
         (members(&cluster).await == [1, 2, 4]).then_some(())
     })
     .await;
-
     successor.kill().await.expect("it ran");
-    fs::remove_dir_all(dir.join("wal")).expect("it was there");
-    // It has the addresses of the members, and its own earlier ids, in its directory.
-    let has_voters = async |ids| (members(&cluster).await == ids).then_some(());
-    let mut successor = joining(4).stderr(Stdio::null()).spawn().expect("it starts");
-    eventually("node 4 to become node 5", async || has_voters([1, 2, 5]).await).await;
-    successor.kill().await.expect("it ran");
-    fs::remove_file(dir.join("succession")).expect("it was there");
-    let _successor = joining(4).stderr(Stdio::null()).spawn().expect("it starts");
-    let is_ready = |page: &(u16, String)| page.0 == 200;
-    let ready = async || crate::page(cluster.admin_address(3), "/readyz").filter(is_ready);
-    eventually("node 5 to start with the old id in its settings", ready).await;
 }
 
 #[tokio::test]

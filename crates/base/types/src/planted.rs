@@ -305,8 +305,6 @@ pub enum Planted {
     RebuiltBlockNotVerified,
     /// The repair of a log accepts one that may lack its end.
     SalvageAcceptsShortLog,
-    /// A member becomes its own successor while another one is being replaced.
-    SuccessorsAtOnce,
     /// The comparisons of a transaction need no grant.
     CompareNeedsNoGrant,
     /// An event that names its own stream is authorized by the stream of its request.

@@ -24,7 +24,7 @@ impl Scrub {
 }
 
 /// The kinds have a series from the start, so that a query sees their first increase.
-const KINDS: [&str; 7] = ["rows", "snapshot", "local", "log", "state_file", "successor", "file"];
+const KINDS: [&str; 6] = ["rows", "snapshot", "local", "log", "state_file", "file"];
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {

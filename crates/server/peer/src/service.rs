@@ -225,11 +225,9 @@ impl RaftService for PeerService {
 
     async fn replace_self(
         &self,
-        request: Request<ReplaceSelfRequest>,
+        _: Request<ReplaceSelfRequest>,
     ) -> Result<Response<ReplaceSelfResponse>, Status> {
-        let inbox = self.inbox()?;
-        let joined = damaged::replace(&self.shared, inbox.as_ref(), request.get_ref()).await?;
-        Ok(Response::new(ReplaceSelfResponse { joined: Some(joined) }))
+        Err(Status::unimplemented("no member replaces itself: run `quorate cluster replace`"))
     }
 
     async fn copy_state(

@@ -39,6 +39,20 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a start has failed because the state is lost. If the log is intact, the member keeps its
+    /// id and its vote: any state that reaches the start of the log will do, because all states are
+    /// committed (decision 60).
+    #[must_use]
+    pub const fn is_lost_state(&self) -> bool {
+        match self {
+            Self::Gap { .. } | Self::Storage(storage::Error::DamagedState(_)) => true,
+            Self::Store(error) | Self::Storage(storage::Error::Store(error)) => {
+                error.is_corruption()
+            }
+            _ => false,
+        }
+    }
+
     /// The text without the advice to replace the member, for damage that the node repairs.
     #[must_use]
     pub fn without_advice(&self) -> String {

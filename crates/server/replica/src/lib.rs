@@ -41,7 +41,6 @@ pub use members::founding::MembersError;
 pub use members::identity_error::IdentityError;
 pub use members::levels::Support;
 pub use members::program::{machine_config, supported_level};
-pub use members::succession;
 pub use outages::{Needs, Outages};
 pub use read_error::{awaits_repair, to_refusal};
 pub use scrub::ScrubPeers;

@@ -12,7 +12,6 @@ mod applications;
 
 use std::{
     convert::Infallible,
-    future::ready,
     sync::{Arc, Mutex},
 };
 
@@ -38,8 +37,8 @@ use self::applications::{TotalsMeter, add_names};
 use crate::health::{CHECKS, NodeHealth};
 use quorate_addresses::Readiness;
 use quorate_api::{Api, Principal};
-use quorate_health::{Health, Probe, Report};
-use quorate_metrics::{CONTENT_TYPE, Metrics, Named};
+use quorate_health::Report;
+use quorate_metrics::{CONTENT_TYPE, Named};
 use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
     cluster::v1::{ListProblemsResponse, NodeStatus, ProblemCode, ProblemScope, Role},
@@ -49,7 +48,7 @@ use quorate_replica::Handle;
 use quorate_runtime::{boxed, tcp::TcpListener};
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
-use quorate_types::{Duration, NodeId, lock};
+use quorate_types::{Duration, lock};
 
 /// The most sockets: those that are served, and those that are about to replace them.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -92,7 +91,7 @@ fn readiness_of(status: &NodeStatus, report: &Report) -> Readiness {
     }
 }
 
-/// Serves the pages until the future is dropped.
+/// Serves the pages over HTTP/1.1 until the future is dropped. A gRPC client is told the right port.
 pub(crate) async fn serve(
     listener: TcpListener,
     options: ListenOptions,
@@ -100,40 +99,7 @@ pub(crate) async fn serve(
     api: Arc<Api>,
 ) {
     let hint = format!("its port for clients is {}", health.handle.directory().client_address);
-    serve_pages(listener, options, router(health).layer(Extension(api)), &hint).await;
-}
-
-/// Serves the pages of a node that waits for a repair before it can start.
-pub(crate) async fn serve_waiting(
-    listener: TcpListener,
-    options: ListenOptions,
-    health: Health,
-    metrics: Metrics,
-    node: NodeId,
-) {
-    let probed = health.clone();
-    let scraped = health.clone();
-    let readyz = get(move || {
-        let report = probed.report(Probe::Readiness);
-        let reason = report.checks.get("member").map(|check| check.detail.clone());
-        let reason = reason.unwrap_or_default();
-        let node_id = node.value();
-        ready(readiness_page(Readiness { reason, node_id, ..Readiness::default() }, report))
-    });
-    let metrics = get(move || {
-        ready(([(header::CONTENT_TYPE, CONTENT_TYPE)], scraped.metrics() + &metrics.encode()))
-    });
-    let pages = Router::new()
-        .route("/", get(async || PAGES))
-        .route("/readyz", readyz.clone())
-        .route("/health", readyz)
-        .route("/metrics", metrics)
-        .fallback_service(health.router::<()>());
-    serve_pages(listener, options, pages, "the node waits for a repair").await;
-}
-
-/// Serves the pages over HTTP/1.1. A gRPC client gets an error that ends with `hint`.
-async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Router, hint: &str) {
+    let pages = router(health).layer(Extension(api));
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
@@ -184,11 +150,6 @@ fn router(health: NodeHealth) -> Router {
 }
 
 async fn readyz(State(health): State<NodeHealth>) -> Response {
-    let (status, report) = health.refresh();
-    readiness_page(readiness_of(&status, &report), report)
-}
-
-fn readiness_page(readiness: Readiness, report: Report) -> Response {
     #[derive(Serialize)]
     struct Page {
         #[serde(flatten)]
@@ -196,6 +157,8 @@ fn readiness_page(readiness: Readiness, report: Report) -> Response {
         #[serde(flatten)]
         report: Report,
     }
+    let (status, report) = health.refresh();
+    let readiness = readiness_of(&status, &report);
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body =
         serde_json::to_string(&Page { readiness, report }).expect("plain fields become JSON");

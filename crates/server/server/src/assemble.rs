@@ -176,11 +176,10 @@ impl Frontends<'_> {
 }
 
 impl Server {
-    /// One attempt to start. Sets `own` to the node's addresses for clients and for peers.
+    /// One attempt to start.
     pub(crate) async fn assemble(
         mut config: ValidConfig,
         metrics: &Metrics,
-        own: &mut (String, String),
     ) -> Result<Self, Error> {
         let metrics = metrics.clone();
         let certificates = Certificates::read(&config)?;
@@ -198,8 +197,8 @@ impl Server {
         }
         config.id = data.identity().node_id;
         // The list may have a predecessor at this node's address.
-        *own = advertised(&config, bound.addresses);
-        config.initial_cluster.retain(|id, address| *id == config.id || *address != own.1);
+        let (_, own_address) = advertised(&config, bound.addresses);
+        config.initial_cluster.retain(|id, address| *id == config.id || *address != own_address);
         let spans = Spans::open(&config.given.otlp_endpoint, config.id)
             .map_err(|reason| Error::Start(format!("--otlp-endpoint: {reason}")))?;
         let addresses = bound.addresses;
@@ -420,16 +419,14 @@ fn open(
     for (node, address) in joined.iter().flatten() {
         directory.hint(*node, address);
     }
-    // A successor founds no cluster, also not from a backup in the settings of its predecessor.
-    let is_successor = !DataDir::former_ids(data.path()).is_empty();
     let metrics = options.metrics.clone();
     let transport = PeerTransport::new(Arc::clone(&directory), options);
     let running = quorate_replica::start(NodeOptions {
-        joined: joined.is_some() || is_successor,
+        joined: joined.is_some(),
         directory,
         data,
         listed: config.initial_cluster.keys().copied().collect(),
-        restore: if is_successor { None } else { config.restore.clone() },
+        restore: config.restore.clone(),
         transport: Arc::clone(&transport) as _,
         consensus,
         tuning: Tuning {

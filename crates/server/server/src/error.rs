@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use crate::ConfigError;
 use quorate_net as net;
 use quorate_storage as storage;
+use quorate_types::NodeId;
 
 /// An error that keeps a node from starting or ends it.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +28,30 @@ pub enum Error {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] storage::Error),
+    /// The log or the state of a member is absent, unreadable or damaged, and no repair applies.
+    #[error(
+        "{cause}; nothing was discarded: if the storage is late or failing, start the node again once \
+         it is back; {}",
+        storage::lost_member(*node)
+    )]
+    Files {
+        /// What is wrong, with the file.
+        cause: String,
+        /// The member.
+        node: NodeId,
+    },
+    /// The state is lost, and no other member has provided one.
+    #[error(
+        "{cause}; no member has provided a state ({}): keep the data directory, and start the node \
+         again once another member runs",
+        reasons.join("; ")
+    )]
+    NoState {
+        /// What is wrong with the state.
+        cause: String,
+        /// The address of each member, and why it has not.
+        reasons: Vec<String>,
+    },
     /// The node cannot start, or failed.
     #[error(transparent)]
     Node(#[from] quorate_replica::Error),

@@ -68,13 +68,11 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
 }
 
 /// The id that the data directory must have; 0 for any. A founder's id may stay in the settings when
-/// its successor has joined, and so may any id that the node has given up by itself.
+/// its successor has joined.
 pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
     let path = &config.given.data_dir;
     let is_listed = config.initial_cluster.contains_key(&config.id);
-    let is_former =
-        is_listed && DataDir::has_joined(path) || DataDir::former_ids(path).contains(&config.id);
-    if is_former { NodeId::ZERO } else { config.id }
+    if is_listed && DataDir::has_joined(path) { NodeId::ZERO } else { config.id }
 }
 
 /// Opens the data directory. If its id is then 0, the node has to [`join`].
@@ -103,12 +101,6 @@ pub(crate) async fn open(
     };
     if has_id {
         config.id = expected_id(config);
-        // A successor keeps the address that the list has for its predecessor.
-        let former = DataDir::former_ids(&path);
-        let listed = former.iter().find_map(|id| config.initial_cluster.get(id));
-        if config.id.is_zero() && config.peer_advertise.is_none() {
-            config.peer_advertise = listed.cloned();
-        }
     }
     let bootstrap = match response {
         Some((member, _)) if config.restore.is_some() => {
@@ -290,9 +282,7 @@ fn record(data: &DataDir, response: JoinResponse) -> Result<(), Error> {
 }
 
 /// The node's id, the cluster's id, and the members' peer addresses.
-pub(crate) fn parse(
-    response: JoinResponse,
-) -> Result<(NodeId, ClusterId, BTreeMap<NodeId, String>), Error> {
+fn parse(response: JoinResponse) -> Result<(NodeId, ClusterId, BTreeMap<NodeId, String>), Error> {
     let node = NodeId::new(response.node_id);
     let cluster = match ClusterId::parse(&response.cluster_id) {
         Some(cluster) if !node.is_zero() => cluster,

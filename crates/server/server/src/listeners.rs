@@ -10,8 +10,7 @@ use tonic::{Status, service::Routes};
 use crate::{Addresses, Error, ValidConfig, admin, discovery, join::advertised};
 use quorate_api::Api;
 use quorate_health::Health;
-use quorate_metrics::Metrics;
-use quorate_net::{ConnectionLimits, ConnectionMemory, ListenOptions, Pool, Tls};
+use quorate_net::{ConnectionLimits, ListenOptions, Pool, Tls};
 use quorate_peer::{PeerRoutes, PeerTransport};
 use quorate_proto::cluster::v1::Listener;
 use quorate_runtime::tcp::TcpListener;
@@ -74,21 +73,6 @@ pub(crate) fn options(
         options("admin", Pool::for_anyone(admin::CONNECTIONS_MAX, memory), admin),
         options("dns", Pool::for_anyone(discovery::DNS_CONNECTIONS_MAX, memory), &None),
     ]
-}
-
-/// The options of the listener for administration, while it is the only one.
-pub(crate) fn admin_options(
-    limits: &ConnectionLimits,
-    metrics: &Metrics,
-    tls: Option<Arc<Tls>>,
-) -> ListenOptions {
-    ListenOptions {
-        listener: "admin",
-        pool: Pool::for_anyone(admin::CONNECTIONS_MAX, &ConnectionMemory::unlimited()),
-        handshake_timeout: limits.handshake_timeout,
-        tls,
-        meter: Arc::new(metrics.clone()),
-    }
 }
 
 /// The routes for peers, with health and reflection. The health service only reports that the

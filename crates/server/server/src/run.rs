@@ -6,12 +6,12 @@ use std::{future::Future, pin::Pin};
 
 use self::signals::{Request, Signals, Stop};
 use crate::{
-    Error, Scope, Sources,
+    Error, Scope, Server, Sources,
     auth::{self, Certificates},
     descriptors, join, log_time,
     reload::Reloader,
     settings::memory,
-    start, supervisor, telemetry,
+    supervisor, telemetry,
 };
 use quorate_storage::{self as storage, DataDir};
 
@@ -92,7 +92,7 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let is_lab = config.given.lab;
     let delay = config.given.shutdown_delay;
     let mut server = tokio::select! {
-        started = start::start(config, true) => started?,
+        started = Server::start(config) => started?,
         _ = signals.stop() => return Ok(()),
     };
     auth::warn_if_exposed(&data_dir);

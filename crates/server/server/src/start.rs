@@ -1,58 +1,61 @@
-//! Starts a node, and between its attempts repairs the files that keep it from starting (decision 60).
+//! Starts a node, and repairs what it can without giving up a promise (decision 60).
+//!
+//! A start never waits for a repair: it exits with the cause, and the next one examines the files again.
 
 mod damaged;
-mod succession;
+mod members;
 
-use self::succession::count_repair;
+use std::path::Path;
+
+use self::damaged::count_repair;
 use crate::{Boxed, Error, Server, ValidConfig};
 use quorate_metrics::Metrics;
-use quorate_replica::start::Remedy;
-use quorate_storage::DataDir;
+use quorate_storage::{DataDir, Identity};
 
 impl Server {
     /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
-    /// A node that joins waits until the cluster has responded. So does one that needs the other
-    /// members to repair its files; it serves only its admin port meanwhile.
+    /// A node that joins waits until the cluster has responded, and one that has lost its state until
+    /// it has copied that of another member.
     ///
     /// # Errors
     /// If an address is in use, certificates are invalid, or the data directory is in use, belongs
     /// to another node or cannot be repaired.
     pub fn start(config: ValidConfig) -> Boxed<'static, Result<Self, Error>> {
-        start(config, false)
+        Box::pin(async move {
+            let metrics = Metrics::new();
+            let started = start_repairing(&config, &metrics).await;
+            started.map_err(|error| name_member(error, &config.given.data_dir))
+        })
     }
 }
 
-/// [`Server::start`]. A node that `owns_process` notifies its supervisor while it waits for a repair.
-pub(crate) fn start(
-    config: ValidConfig,
-    owns_process: bool,
-) -> Boxed<'static, Result<Server, Error>> {
-    Box::pin(async move {
-        let metrics = Metrics::new();
-        let mut tried = Vec::new();
-        loop {
-            for damage in DataDir::mend(&config.given.data_dir)? {
-                tracing::warn!(damage = damage.without_advice(), "repaired a small file");
-                count_repair(&metrics, &config.given.data_dir, "file");
-            }
-            // `assemble` sets these addresses before it opens the log, so a repair can use them.
-            let mut advertised = Default::default();
-            let damage = match Server::assemble(config.clone(), &metrics, &mut advertised).await {
-                Err(Error::Node(error)) => error,
-                Err(error) => return Err(error),
-                Ok(server) => {
-                    succession::spawn(&server, &config.given.data_dir, config.id);
-                    return Ok(server);
-                }
-            };
-            // A disk that damages the repaired files at once is beyond repair.
-            let Some(remedy) = Remedy::of(&damage).filter(|remedy| !tried.contains(remedy)) else {
-                return Err(damage.into());
-            };
-            tried.push(remedy);
-            let node =
-                damaged::Node { config: &config, metrics: &metrics, advertised, owns_process };
-            node.repair(remedy, damage).await?;
+async fn start_repairing(config: &ValidConfig, metrics: &Metrics) -> Result<Server, Error> {
+    let path = &config.given.data_dir;
+    for damage in DataDir::mend(path)? {
+        tracing::warn!(damage = damage.without_advice(), "repaired a small file");
+        count_repair(metrics, path, "file");
+    }
+    let server = match Server::assemble(config.clone(), metrics).await {
+        Err(Error::Node(damage)) if damage.is_lost_state() => {
+            damaged::replace_state(config, metrics, damage).await?;
+            Server::assemble(config.clone(), metrics).await?
         }
-    })
+        assembled => assembled?,
+    };
+    server.leaving.spawn("known members", members::record(server.handle().clone(), path.clone()));
+    Ok(server)
+}
+
+/// Adds the next steps for the member in the directory at `path` to an error of its files.
+fn name_member(error: Error, path: &Path) -> Error {
+    let (Error::Storage(cause) | Error::Node(quorate_replica::Error::Storage(cause))) = &error
+    else {
+        return error;
+    };
+    match Identity::read(path) {
+        Ok(Some(identity)) if cause.is_damage() && !identity.node_id.is_zero() => {
+            Error::Files { cause: cause.without_advice(), node: identity.node_id }
+        }
+        _ => error,
+    }
 }

@@ -7,12 +7,10 @@
 //! draft       the draft of the feature level
 //! joined      the members when this node joined; founders do not have it
 //! members     the peer addresses of the other members, for a repair at a start
-//! succession  this node's last request to become its own successor
 //! reserve     empty, but holds the disk space for one more segment of the log
 //! wal/        the log
 //! state/      the state store: rows, and incoming or delta during an installation
 //! snapshots/  snapshots on their way in
-//! damaged/    the log and state of a predecessor, until its successor has taken over
 //! ```
 
 use std::{
@@ -31,7 +29,6 @@ use crate::{
     joined::{self, JOINED_FILE},
     known_members::MEMBERS_FILE,
     reached,
-    succession::SUCCESSION_FILE,
 };
 use quorate_raft::LogStart;
 use quorate_runtime::{
@@ -531,7 +528,7 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     if bootstrap == Bootstrap::No {
         return Err(Error::Empty { path: path.into() });
     }
-    for file in [JOINED_FILE, MEMBERS_FILE, SUCCESSION_FILE].map(|name| path.join(name)) {
+    for file in [JOINED_FILE, MEMBERS_FILE].map(|name| path.join(name)) {
         remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
     }
     let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };

@@ -11,10 +11,18 @@ use quorate_state_machine::UPGRADE_STEPS;
 use quorate_store::StoreError;
 use quorate_types::NodeId;
 
-/// Advice for a member whose data is missing or corrupt.
-pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory; run \
-     `quorate cluster replace ID` once, then start it with an empty one; without a majority, \
-     restore a backup (docs/operations/cluster.md)";
+/// Advice for a member whose data is missing or corrupt. While the others serve writes, they have all
+/// acknowledged ones; only then may this member's files be discarded.
+pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory; if the data is \
+     lost and the other members serve writes, run `quorate cluster replace ID` once, then start this \
+     node with an empty directory; if they do not, keep the directory, which may have the only copy \
+     of acknowledged writes (docs/operations/cluster.md)";
+
+/// [`LOST_MEMBER`] with the id of the member.
+#[must_use]
+pub fn lost_member(node: NodeId) -> String {
+    LOST_MEMBER.replace("ID", &node.to_string())
+}
 
 /// An error of this crate. None may be retried: the node repairs the damage, or stops.
 #[derive(Debug, thiserror::Error)]
@@ -179,8 +187,8 @@ impl Error {
         }
     }
 
-    /// Whether a file other than the state store is corrupt, missing or unreadable, so that only a
-    /// repair helps.
+    /// Whether a file other than the state store is corrupt or missing, or a read has failed. Only the
+    /// first is known to be permanent.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

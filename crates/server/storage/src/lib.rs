@@ -24,14 +24,13 @@ pub mod saved_rows;
 mod sealed;
 mod space;
 mod steps;
-mod succession;
 mod wal;
 
 pub use chunk_file::ChunkFile;
 pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, with_advice};
 pub use disks::Disks;
 pub use draft::record_draft;
-pub use error::{Error, LOST_MEMBER};
+pub use error::{Error, LOST_MEMBER, lost_member};
 pub use identity::Identity;
 pub use known_members::KnownMembers;
 pub use probe::{StorageProbe, StorageProblem};
@@ -40,5 +39,4 @@ pub use space::{disk_bytes, free_bytes};
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::KILL_AT;
 pub use steps::{Step, reached};
-pub use succession::Succession;
 pub use wal::{Loaded, LogReader, RecoveredLog, Wal, WalOptions};

@@ -1,8 +1,8 @@
-//! Named points in the installation of a snapshot and in a succession, at which tests kill the process.
+//! Named points in the installation of a snapshot, at which tests kill the process.
 //!
 //! Outside of tests these points do nothing: no setting and no variable can kill a node here.
 
-/// The points of an installation, then those of a succession, in order.
+/// The points of an installation, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// The new store exists and is empty.
@@ -27,14 +27,6 @@ pub enum Step {
     LogWritten,
     /// The log starts after the snapshot.
     LogSynced,
-    /// The successor's id is recorded.
-    Granted,
-    /// The old log is set aside, but not the old state.
-    LogSetAside,
-    /// Both are set aside, which is not recorded.
-    StateSetAside,
-    /// Only the successor's identity is still to be written.
-    SetAside,
 }
 
 /// Marks a point.

@@ -169,9 +169,7 @@ impl<'a> Members<'a> {
             return Some(self.restart(step, index, self.why_needed(index)));
         }
         if claim.is_none_or(|claim| claim.member != Some(id)) {
-            // A node with a damaged log becomes its own successor, in the same claim.
-            let has_inherited = claim.is_some_and(|claim| claim.member == Some(member.replaces));
-            return Some(if is_reserved || responds || has_inherited {
+            return Some(if is_reserved || responds {
                 let message = format!("assigning the claim of {name} to member {id}");
                 Next::act(step, Action::Assign { index, member: id }, message)
             } else if let Some(why) = self.why_needed(index) {

@@ -207,7 +207,6 @@ fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settin
         shards: features.workload == Workload::Shards,
         topics: features.workload == Workload::Topics,
         failing_loads: features.failing_loads,
-        successors: features.successors,
         owner_kills: if features.queries { rng.below(3) } else { 0 },
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,
@@ -219,7 +218,7 @@ fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settin
 
 /// Replaces drawn sizes by those that the features need.
 fn adjust_sizes(settings: &mut Settings, features: &Features) {
-    if features.member_changes || features.successors {
+    if features.member_changes {
         settings.founders = settings.nodes;
         settings.nodes = NODES_MAX;
     }

@@ -46,7 +46,6 @@ pub(super) struct Features {
     pub(super) groups: bool,
     pub(super) probes: bool,
     pub(super) queries: bool,
-    pub(super) successors: bool,
     pub(super) upgrades: bool,
 }
 
@@ -92,7 +91,6 @@ impl Features {
             groups: chance(13) && !queries && (only_clients || workload == Workload::Leases),
             probes: chance(20) && only_clients,
             queries,
-            successors: chance(40) && rot && nodes >= 3 && !member_changes && !upgrades,
             upgrades,
         }
     }

@@ -166,10 +166,6 @@ pub struct Settings {
     /// the limits of `transactions`, and no `transactions` or `shards`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub topics: bool,
-    /// Whether a member with a damaged log becomes its own successor. Such a plan has `founders`, but no
-    /// operator who changes the members.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub successors: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,

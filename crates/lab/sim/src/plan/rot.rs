@@ -1,7 +1,6 @@
-//! Plans in which the states of several members are damaged at once, among all other faults. In some
-//! of them, members also lose their logs and become their own successors.
+//! Plans in which the states of several members are damaged at once, among all other faults.
 
-use crate::plan::{Damage, DataFile, Fault, Rot, Settings, Timed};
+use crate::plan::{Fault, Rot, Settings, Timed};
 use quorate_types::Rng;
 
 /// What happens to the processes whose states are damaged.
@@ -20,9 +19,6 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
     let mut faults = Vec::new();
     for from_ms in EPISODES_FROM_MS {
         faults.extend(episode(settings, from_ms + rng.below(5_000), rng));
-        if settings.successors && from_ms < EPISODES_FROM_MS[2] {
-            faults.extend(lost_logs(settings, from_ms + rng.below(5_000), rng));
-        }
     }
     faults
 }
@@ -51,19 +47,4 @@ fn episode(settings: &Settings, at_ms: u64, rng: &mut Rng) -> Vec<Timed> {
         }
     }
     faults
-}
-
-/// The logs of a minority are damaged at once, never so that a valid log is left.
-fn lost_logs(settings: &Settings, at_ms: u64, rng: &mut Rng) -> Vec<Timed> {
-    let first = rng.below(settings.founders);
-    let damage = |n| {
-        let (file, how) = [
-            (DataFile::NewestSegment, Damage::Deleted),
-            (DataFile::NewestSegment, Damage::Truncated),
-            (DataFile::OlderSegment, Damage::Zeroed),
-        ][rng.below(3) as usize];
-        let node = 1 + (first + n) % settings.founders;
-        Timed { at_ms, fault: Fault::Damage { node, file, how, for_ms: rng.below(300) } }
-    };
-    (0..(settings.founders - 1) / 2).map(damage).collect()
 }

@@ -18,7 +18,7 @@ use quorate_replica::{
     limits::disk::Disk,
     repair::Bases,
     replica::{self, Event, Recovered, Replica, ReplicaConfig},
-    start::{Remedy, restore},
+    start::restore,
     threads::complete::{Learned, feed_head, load},
 };
 use quorate_state_machine::{Head, Machine, View};
@@ -100,16 +100,17 @@ impl World {
 
     fn cannot_start(&mut self, node: usize, error: &quorate_replica::Error) -> Result<(), Broken> {
         use quorate_replica::Error::{Storage, Store};
-        match (Remedy::of(error), error) {
-            (Some(remedy), _) => self.take_remedy(node, remedy, error),
-            (None, Store(StoreError::TooNew(message))) => self.too_old(node, message),
-            (None, Store(_) | Storage(storage::Error::Io { .. })) => {
+        match error {
+            _ if error.is_lost_state() => self.replace_state(node, error),
+            Storage(damage) if damage.is_damage() => self.stop_damaged(node, damage),
+            Store(StoreError::TooNew(message)) => self.too_old(node, message),
+            Store(_) | Storage(storage::Error::Io { .. }) => {
                 // The disk failed once; the supervisor tries again.
                 self.note(Some(node), "cannot start: its disk fails");
                 self.after(START_AGAIN, WorldEvent::Start { node });
                 Ok(())
             }
-            (None, _) => {
+            _ => {
                 let message = format!("node {} cannot start, and has no remedy: {error}", node + 1);
                 Err(Broken::new("disk-opens", message))
             }

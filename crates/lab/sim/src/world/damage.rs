@@ -47,12 +47,7 @@ impl World {
     pub(super) fn damage(&mut self, node: usize, file: DataFile, how: Damage, for_ms: u64) -> bool {
         let copies = core::mem::take(&mut self.nodes[node].copies);
         self.nodes.iter_mut().for_each(|other| other.copies.clear());
-        let can_spare = if self.plan.settings.successors {
-            self.can_spare_log(node)
-        } else {
-            self.nodes.iter().all(|other| !other.lost && other.disks.accepted)
-        };
-        if !can_spare {
+        if self.nodes.iter().any(|other| other.lost || !other.disks.accepted) {
             return false;
         }
         let me = &mut self.nodes[node];

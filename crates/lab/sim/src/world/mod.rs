@@ -170,7 +170,6 @@ impl World {
             WorldEvent::Persisted { boot, job } => self.state_persisted(boot, job),
             WorldEvent::Purged { boot, job } => self.state_purged(boot, job),
             WorldEvent::RepairJob { boot } => self.repair_job_done(boot),
-            WorldEvent::SuccessorDue { node } => self.successor_due(node)?,
             WorldEvent::LogRead { boot, read } => self.log_read(boot, read)?,
             WorldEvent::Arrives(packet) => self.arrives(*packet)?,
             WorldEvent::ForwardsLeave { from, to } => self.forwards_leave(from, to),

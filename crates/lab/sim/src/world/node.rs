@@ -76,8 +76,6 @@ pub(super) struct Node {
     pub(super) lost: bool,
     /// Its disk was damaged by a fault.
     pub(super) damaged: bool,
-    /// The disk with which it asks to become its own successor, until that has taken over.
-    pub(super) successor_disk: Option<Uuid>,
     /// A fault has left a valid log that may lack its end, and the node has not started since.
     pub(super) may_lack_tail: bool,
     /// Whether each of its processes meets a wrong checksum.
@@ -249,7 +247,6 @@ impl Node {
             process: None,
             lost: id > settings.founding_nodes(),
             damaged: false,
-            successor_disk: None,
             may_lack_tail: false,
             has_alarm: false,
             panics_at: None,

@@ -304,7 +304,7 @@ impl World {
         (0..self.nodes.len()).for_each(|node| self.scrub(node));
         let is_well = |node: &Node| match &node.process {
             Some(process) => process.is_well(),
-            None => node.lost && node.successor_disk.is_none(),
+            None => node.lost,
         };
         if self.nodes.iter().all(is_well) || !self.has_damage {
             return Ok(true);

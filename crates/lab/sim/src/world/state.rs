@@ -52,8 +52,6 @@ pub(super) enum WorldEvent {
     Purged { boot: Boot, job: PurgeJob },
     /// A job of a node's repair thread ends.
     RepairJob { boot: Boot },
-    /// A member with a damaged log asks for its successor.
-    SuccessorDue { node: usize },
     /// A read of old entries ends.
     LogRead { boot: Boot, read: quorate_raft::ReadLog },
     /// A packet arrives.

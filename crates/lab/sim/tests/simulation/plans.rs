@@ -106,7 +106,7 @@ families! {
     groups: |plan| plan.settings.groups;
     leases: |plan| plan.settings.leases;
     lost_segments: |plan| damages_newest_segment(plan, &[Damage::Deleted, Damage::Emptied]);
-    member_changes: |plan| plan.settings.founders > 0 && !plan.settings.successors;
+    member_changes: |plan| plan.settings.founders > 0;
     older_logs: |plan| damages_newest_segment(plan, &[Damage::OlderCopy]);
     panics: |plan| has_fault(plan, |fault| matches!(fault, Fault::Panic { .. }));
     probes: |plan| plan.settings.probes;

@@ -356,9 +356,8 @@ planted! {
 }
 
 planted! {
-    in repair::two_logs_lost;
+    in repair::log_cut_off;
     a_repaired_log_without_its_end: SalvageAcceptsShortLog by "durable-is-kept";
-    two_successors_at_once: SuccessorsAtOnce by "one-successor-at-a-time";
 }
 
 planted! {

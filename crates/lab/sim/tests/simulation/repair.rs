@@ -64,15 +64,11 @@ pub(crate) fn overlapping(seed: u64) -> Plan {
     damaged_while_running(seed, 30)
 }
 
-/// Two of five members lose the ends of their logs at once.
-pub(crate) fn two_logs_lost(seed: u64) -> Plan {
-    let mut plan = short(seed);
-    (plan.settings.nodes, plan.settings.founders, plan.settings.successors) = (7, 5, true);
-    for (node, how) in [(1, Damage::Truncated), (2, Damage::Deleted)] {
-        let fault = Fault::Damage { node, file: DataFile::NewestSegment, how, for_ms: 100 };
-        plan.faults.push(Timed { at_ms: AT_MS, fault });
-    }
-    plan
+/// A member loses the end of its log.
+pub(crate) fn log_cut_off(seed: u64) -> Plan {
+    let file = DataFile::NewestSegment;
+    let fault = Fault::Damage { node: 1, file, how: Damage::Truncated, for_ms: 100 };
+    Plan { faults: vec![Timed { at_ms: AT_MS, fault }], ..short(seed) }
 }
 
 /// A drawn plan with erasures, cut off after its first damage.
@@ -114,7 +110,8 @@ fn damage_among_all_other_faults_is_repaired() {
 fn a_purge_leaves_each_member_a_base() {
     let mut plan = with_erasures(0);
     plan.faults.clear();
-    (plan.settings.nodes, plan.settings.founders, plan.settings.successors) = (3, 0, false);
+    plan.settings.nodes = 3;
+    plan.settings.founders = 0;
     let report = run(&plan, false);
     let count = |name: &str| report.counts.events.get(name).copied().unwrap_or(0);
     assert_eq!((&report.broken, count("purges that leave no base")), (&None, 0));
@@ -136,12 +133,6 @@ fn a_member_shares_a_base_with_the_others_soon_after_a_snapshot() {
 #[ignore = "slow: .ci/slow runs it"]
 fn a_member_rebuilds_a_block_from_one_that_is_stuck_at_another_index() {
     hold_and_reach([plans::kept("no-common-base")], &["blocks rebuilt"]);
-}
-
-#[test]
-#[ignore = "slow: .ci/slow runs it"]
-fn members_with_lost_logs_become_their_own_successors_in_turn() {
-    hold_and_reach((0..12).map(two_logs_lost), &["successors", "successors that wait"]);
 }
 
 #[test]

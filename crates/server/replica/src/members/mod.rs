@@ -6,4 +6,3 @@ pub(crate) mod identity_error;
 pub(crate) mod levels;
 pub(crate) mod program;
 pub(crate) mod reconcile;
-pub mod succession;

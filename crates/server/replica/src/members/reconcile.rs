@@ -61,7 +61,7 @@ impl Reconciler {
     ) -> Option<MembershipStep> {
         let current = roster.membership();
         let ids = || roster.members().map(|member| NodeId::new(member.node_id));
-        let retires = |&node: &NodeId| roster.may_retire(node) && !awaits_successor(roster, node);
+        let retires = |&node: &NodeId| roster.may_retire(node);
         let retired: Vec<u64> = ids().filter(retires).map(NodeId::value).collect();
         if !retired.is_empty() {
             return Some(MembershipStep::Retire(retired));
@@ -131,15 +131,6 @@ fn next_voters(
         voters.clone_from(&current.voters);
     }
     voters
-}
-
-/// Whether a learner is being replaced in its place. Its files may still exist, so erasures must wait
-/// for it until they wait for its successor (decision 60).
-fn awaits_successor(roster: &Roster, node: NodeId) -> bool {
-    roster.get(node).filter(|old| old.learner && !old.incarnation.is_empty()).is_some_and(|old| {
-        let mut reserved = roster.members().filter(|new| new.state() == MemberState::Reserved);
-        reserved.any(|new| new.learner && new.peer_address == old.peer_address)
-    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Opens or restores the state of a node, and starts and stops the threads.
 
 mod node;
-mod remedy;
 pub(crate) mod restore;
 
 pub use node::{NodeOptions, Running, restore, start};
-pub use remedy::Remedy;

@@ -33,7 +33,7 @@ use crate::{
 use quorate_metrics::{Queue, ReadStage, Stage};
 use quorate_proto::command::v1::Reason;
 use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
-use quorate_storage::{LOST_MEMBER, with_advice};
+use quorate_storage::with_advice;
 use quorate_types::{Instant, LogIndex, NodeId, lock};
 
 /// The number of entries that an observer gets.
@@ -479,7 +479,7 @@ fn purge_state(shared: &NodeShared, job: PurgeJob) {
             return Ok(false);
         }
         let is_done = shared.store.load_full().purge(number).map_err(with_advice)?;
-        Ok(is_done && !shared.data.has_incoming()? && !shared.data.has_predecessor()?)
+        Ok(is_done && !shared.data.has_incoming()?)
     };
     match step() {
         Ok(is_done) => shared.send(Event::StatePurged { is_done }),
@@ -493,8 +493,9 @@ fn divergence_message(diverged: Diverged) -> String {
     format!(
         "entry {index} is committed on this node with term {term}, and node {leader}, which leads, has \
          another entry of term {leader_has} there: their states differ, so two clusters have written \
-         under one id, or a data directory was replaced by an older copy; compare the nodes with \
-         `quorate cluster hash`, and stop those whose state is wrong; {LOST_MEMBER}"
+         under one id, or a data directory was replaced by an older copy; this node may have the only \
+         copy of acknowledged writes, so keep its data directory, and save them with `quorate backup \
+         save --data-dir` (docs/operations/cluster.md)"
     )
 }
 

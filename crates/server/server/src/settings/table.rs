@@ -209,9 +209,6 @@ settings! {
     /// At least 1 s otherwise.
     #[serde(deserialize_with = "duration_text")]
     scrub_interval: Duration = "24h", duration();
-    /// A node with a damaged log becomes its own successor at most once in this time; 0 disables that.
-    #[serde(deserialize_with = "duration_text")]
-    self_replace_interval: Duration = "24h", duration();
     /// How long log time waits before it follows clocks that have jumped ahead by more than 5 minutes; 0 follows
     /// at once.
     #[serde(deserialize_with = "duration_text")]

@@ -25,7 +25,7 @@ const FAST_SYNC_US: u64 = 100_000;
 
 impl World {
     pub(in crate::world) fn begin_operator(&mut self, rng: Rng) {
-        if self.plan.settings.founders > 0 && !self.plan.settings.successors {
+        if self.plan.settings.founders > 0 {
             let (invited, dismissed) = Default::default();
             let operator = Operator { rng, invited, dismissed, broken: None };
             self.after(Duration::ZERO, WorldEvent::OperatorDue(Box::new(operator)));

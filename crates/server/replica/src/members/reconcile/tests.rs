@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_proto::{
-    cluster::v1::{AddMemberRequest, RemoveMemberRequest, ReplaceMemberRequest},
+    cluster::v1::{RemoveMemberRequest, ReplaceMemberRequest},
     command::v1::{FoundCluster, RetireMembers, command::Op},
     raft::v1::JoinRequest,
 };
@@ -96,29 +96,6 @@ fn a_successor_takes_the_vote_only_once_it_has_caught_up() {
     assert_eq!(leader.step(&[2, 4]), None, "node 3 finishes its calls");
     leader.now = leader.now.after(REMOVAL_GRACE_PERIOD);
     assert_eq!(leader.step(&[2, 4]), change(&[1, 2, 4], &[]));
-}
-
-#[test]
-fn a_replaced_learner_stays_a_member_until_its_successor_has_joined() {
-    let join = |node_id: u64| {
-        Op::Join(JoinRequest {
-            node_id,
-            incarnation: format!("6f1d7b1e-0000-4000-8000-{node_id:012}"),
-            peer_address: "learner:1".into(),
-            client_address: "learner:2".into(),
-            feature_level: u32::MAX,
-        })
-    };
-    let peer_address = "learner:1".into();
-    let add = AddMemberRequest { peer_address, learner: true, ..Default::default() };
-    let mut leader = Leader::after([Op::AddMember(add), join(4)]);
-    assert_eq!(leader.step(&[2]), change(&[1, 2, 3], &[4]));
-    leader
-        .state
-        .apply(Op::ReplaceMember(ReplaceMemberRequest { node_id: 4, ..Default::default() }));
-    assert_eq!(leader.step(&[2]), None);
-    leader.state.apply(join(5));
-    assert_eq!(leader.step(&[2]), Some(MembershipStep::Retire(vec![4])));
 }
 
 #[test]

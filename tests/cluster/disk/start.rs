@@ -1,0 +1,102 @@
+//! Members that cannot start with their files: they repair them, or exit and change nothing.
+
+use std::{fs, os::unix::fs::FileExt as _, path::Path};
+
+use quorate::{
+    client::Append,
+    pb::event::v1::{DeleteStreamRequest, EraseStreamRequest, ErasureState},
+    testing::Cluster,
+};
+use quorate_storage::Identity;
+use quorate_store::files::UNREADABLE_SECTOR;
+
+use crate::{
+    LIMIT, PROGRAM,
+    disk::{directories::refused, erasure::erasure},
+    eventually,
+    failures::stored_log::metric,
+};
+
+const SECRET: &str = "the address of a customer";
+
+fn identity(cluster: &Cluster, id: u64) -> Identity {
+    Identity::read(cluster.data_dir(id)).expect("it is intact").expect("it exists")
+}
+
+fn overwrite(file: &Path, bytes: &[u8], offset: u64) {
+    let file = fs::File::options().write(true).open(file).expect("it exists");
+    file.write_all_at(bytes, offset).expect("it is writable");
+}
+
+/// Deletes the stream with the secret, and begins erasure 1.
+async fn erase(cluster: &Cluster) {
+    let (events, stream) = (cluster.client().with_timeout(LIMIT).events(), || "customer".into());
+    let delete = DeleteStreamRequest { stream: stream(), ..Default::default() };
+    events.delete_stream(delete).await.expect("deleted");
+    let erase = EraseStreamRequest { stream: stream(), ..Default::default() };
+    events.erase_stream(erase).await.expect("begun");
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn all_members_start_although_each_has_damage_in_entries_that_its_state_contains() {
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
+    for id in cluster.ids() {
+        let kv = cluster.client_at(id).with_timeout(LIMIT).kv();
+        kv.set(format!("key/{id}"), format!("{SECRET}{}", " ".repeat(4_000))).await.expect("set");
+    }
+    cluster.stop_all().await;
+    for id in cluster.ids() {
+        let segment = cluster.data_dir(id).join("wal/0000000000000001.wal");
+        let bytes = fs::read(&segment).expect("it exists");
+        let at = bytes.windows(SECRET.len()).position(|part| part == SECRET.as_bytes());
+        let at = at.expect("it has the first put") as u64;
+        match id {
+            1 => overwrite(&segment, b"T", at),
+            2 => overwrite(&segment, &UNREADABLE_SECTOR, at.next_multiple_of(512)),
+            _ => overwrite(&segment, &[0; 4_096], 0),
+        }
+        cluster.restart(id).await;
+    }
+    cluster.wait_until_ready().await;
+    for id in cluster.ids() {
+        let kv = cluster.client_at(id).with_timeout(LIMIT).kv();
+        assert_eq!(kv.list("key/").await.expect("read").len(), 3);
+        assert_eq!(identity(&cluster, id).node_id.value(), id);
+        assert_eq!(metric(&cluster, id, "repairs_total{kind=\"log\"}"), 1);
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_member_that_has_lost_its_state_exits_until_one_other_member_provides_a_copy() {
+    // The first member's settings name no other member.
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    cluster.add().await;
+    let events = cluster.client().with_timeout(LIMIT).events();
+    events.append(Append::to("customer").event("Moved", SECRET)).await.expect("appended");
+    cluster.client().with_timeout(LIMIT).kv().set("kept", "1").await.expect("written");
+    // The purge cuts the log.
+    erase(&cluster).await;
+    eventually("the end of the erasure", async || {
+        erasure(&cluster, 1).await.filter(|erasure| erasure.state() == ErasureState::Done)
+    })
+    .await;
+    cluster.kill(1).await;
+    overwrite(&cluster.data_dir(1).join("state/rows"), &[7; 1 << 16], 0);
+    cluster.kill(2).await;
+    let words = refused(&cluster, 1, cluster.data_dir(1), &[]).await;
+    assert!(words.contains("no member has provided a state"), "{words}");
+
+    cluster.restart(2).await;
+    let is_live = async || crate::page(cluster.admin_address(2), "/livez");
+    eventually("the other member to run", is_live).await;
+    cluster.restart(1).await;
+    cluster.wait_until_ready().await;
+    assert_eq!(
+        cluster.client_at(1).with_timeout(LIMIT).kv().list("kept").await.expect("read").len(),
+        1
+    );
+    assert_eq!(identity(&cluster, 1).node_id.value(), 1);
+    assert_eq!(metric(&cluster, 1, "repairs_total{kind=\"state_file\"}"), 1);
+}
