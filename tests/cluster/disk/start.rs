@@ -12,7 +12,7 @@ use quorate_store::files::UNREADABLE_SECTOR;
 
 use crate::{
     LIMIT, PROGRAM,
-    disk::{directories::refused, erasure::erasure},
+    disk::{damage::read, directories::refused, erasure::erasure},
     eventually,
     failures::stored_log::metric,
 };
@@ -26,6 +26,106 @@ fn identity(cluster: &Cluster, id: u64) -> Identity {
 fn overwrite(file: &Path, bytes: &[u8], offset: u64) {
     let file = fs::File::options().write(true).open(file).expect("it exists");
     file.write_all_at(bytes, offset).expect("it is writable");
+}
+
+/// Starts a node, expects an exit with this cause and without a change of any file, and returns its output.
+async fn assert_exits_unchanged(cluster: &Cluster, id: u64, cause: &str) -> String {
+    let before = read(cluster.data_dir(id));
+    let words = refused(cluster, id, cluster.data_dir(id), &["--bootstrap"]).await;
+    assert!(words.contains(cause), "{words}");
+    assert!(read(cluster.data_dir(id)) == before, "a file has changed: {words}");
+    words
+}
+
+/// Exchanges two files or directories.
+fn swap(first: &Path, second: &Path) {
+    let aside = first.with_extension("aside");
+    for (from, to) in [(first, &*aside), (second, first), (&*aside, second)] {
+        fs::rename(from, to).expect("it can be moved");
+    }
+}
+
+/// A killed cluster of three that has acknowledged a put.
+async fn killed_cluster() -> Cluster {
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
+    cluster.client().with_timeout(LIMIT).kv().set("kept", "1").await.expect("written");
+    for id in cluster.ids() {
+        cluster.kill(id).await;
+    }
+    cluster
+}
+
+async fn assert_all_return(mut cluster: Cluster) {
+    for id in cluster.ids() {
+        cluster.restart(id).await;
+    }
+    cluster.wait_until_ready().await;
+    for id in cluster.ids() {
+        let kv = cluster.client_at(id).with_timeout(LIMIT).kv();
+        assert_eq!(kv.list("kept").await.expect("read").len(), 1);
+        assert_eq!(identity(&cluster, id).node_id.value(), id);
+    }
+}
+
+#[tokio::test]
+async fn a_log_that_is_mounted_late_or_a_disk_that_fails_reads_changes_nothing_and_loses_nothing() {
+    let cluster = killed_cluster().await;
+    let log = cluster.data_dir(1).join("wal");
+    let disk = cluster.data_dir(1).join("unmounted");
+    fs::create_dir(&disk).expect("it can be made");
+    swap(&log, &disk);
+    let words = assert_exits_unchanged(&cluster, 1, "missing: the log").await;
+    assert!(words.contains("`quorate cluster replace 1`"), "{words}");
+    swap(&log, &disk);
+
+    for name in ["wal/0000000000000001.wal", "state/rows"] {
+        let file = cluster.data_dir(2).join(name);
+        let intact = fs::read(&file).expect("it exists");
+        overwrite(&file, &UNREADABLE_SECTOR.repeat(intact.len() / UNREADABLE_SECTOR.len()), 0);
+        assert_exits_unchanged(&cluster, 2, "Input/output error").await;
+        overwrite(&file, &intact, 0);
+    }
+    assert_all_return(cluster).await;
+}
+
+#[tokio::test]
+async fn the_log_or_state_of_another_member_is_refused_before_any_file_changes() {
+    let cluster = killed_cluster().await;
+    for part in ["wal", "state", "state/rows"] {
+        let [first, second] = [1, 2].map(|id| cluster.data_dir(id).join(part));
+        swap(&first, &second);
+        assert_exits_unchanged(&cluster, 1, "belongs to another member or cluster").await;
+        swap(&first, &second);
+    }
+    assert_all_return(cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_state_that_is_mounted_late_is_replaced_and_its_return_loses_nothing() {
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
+    let events = cluster.client().with_timeout(LIMIT).events();
+    events.append(Append::to("customer").event("Moved", SECRET)).await.expect("appended");
+    cluster.stop(1).await;
+    let state = cluster.data_dir(1).join("state");
+    let disk = cluster.data_dir(1).join("unmounted");
+    fs::create_dir(&disk).expect("it can be made");
+    swap(&state, &disk);
+    cluster.restart(1).await;
+    cluster.client().with_timeout(LIMIT).kv().set("kept", "1").await.expect("written");
+    // The purge cuts the log, so that it no longer reaches the state that returns.
+    erase(&cluster).await;
+    eventually("the end of the erasure", async || {
+        erasure(&cluster, 1).await.filter(|erasure| erasure.state() == ErasureState::Done)
+    })
+    .await;
+    cluster.kill(1).await;
+    swap(&state, &disk);
+    cluster.restart(1).await;
+    cluster.wait_until_ready().await;
+    let kv = cluster.client_at(1).with_timeout(LIMIT).kv();
+    assert_eq!(kv.list("kept").await.expect("read").len(), 1);
+    assert_eq!(metric(&cluster, 1, "repairs_total{kind=\"state_file\"}"), 1);
 }
 
 /// Deletes the stream with the secret, and begins erasure 1.

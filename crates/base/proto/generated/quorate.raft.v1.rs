@@ -1174,7 +1174,7 @@ impl ::prost::Name for JoinResponse {
         "/quorate.raft.v1.JoinResponse".into()
     }
 }
-/// Asks for a successor in the place of the sender.
+/// Unused since 0.3. It asked for a successor in the place of the sender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplaceSelfRequest {
     /// The member and its registered disk; `to_node` is ignored.
@@ -1197,7 +1197,7 @@ impl ::prost::Name for ReplaceSelfRequest {
         "/quorate.raft.v1.ReplaceSelfRequest".into()
     }
 }
-/// The response to a ReplaceSelfRequest.
+/// Unused since 0.3. The response to a ReplaceSelfRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplaceSelfResponse {
     /// The successor's id and the members.
@@ -2025,8 +2025,7 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CheckFounder"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a member whose log is damaged a successor, and binds a new disk to that. Safe to repeat
-        /// with the same disk. NOT_FOUND if the member was removed; any other refusal may be retried.
+        /// Unused since 0.3: always UNIMPLEMENTED. An operator replaces a member with `ReplaceMember`.
         pub async fn replace_self(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceSelfRequest>,
@@ -2326,8 +2325,7 @@ pub mod raft_service_server {
             tonic::Response<super::CheckFounderResponse>,
             tonic::Status,
         >;
-        /// Gives a member whose log is damaged a successor, and binds a new disk to that. Safe to repeat
-        /// with the same disk. NOT_FOUND if the member was removed; any other refusal may be retried.
+        /// Unused since 0.3: always UNIMPLEMENTED. An operator replaces a member with `ReplaceMember`.
         async fn replace_self(
             &self,
             request: tonic::Request<super::ReplaceSelfRequest>,

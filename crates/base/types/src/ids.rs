@@ -152,3 +152,20 @@ identity! {
     /// distinguished from the one before it (rule 20).
     Incarnation
 }
+
+impl Incarnation {
+    /// The owner of files that belong to no member, such as the state of a standby.
+    pub const NONE: Self = Self(Uuid::nil());
+
+    /// The bytes with which a file names its owner.
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.0.into_bytes()
+    }
+
+    /// The inverse of [`Incarnation::to_bytes`].
+    #[must_use]
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self(Uuid::from_bytes(bytes))
+    }
+}

@@ -18,7 +18,7 @@ use quorate_store::{
     files::{Fault, MemoryFiles},
     scan_readable,
 };
-use quorate_types::{KeyRange, LogIndex, Rng, lock};
+use quorate_types::{Incarnation, KeyRange, LogIndex, Rng, lock};
 
 const FILE: &str = "rows";
 /// The range of all rows.
@@ -29,6 +29,8 @@ pub(crate) const ALL_ROWS: KeyRange = KeyRange { start: Bytes::new(), end: None 
 pub(crate) struct SimStore {
     /// Its disk.
     pub(crate) files: MemoryFiles,
+    /// The disk of its node.
+    pub(crate) owner: Incarnation,
     engine: Engine,
     truth: Mutex<Truth>,
 }
@@ -85,15 +87,15 @@ pub(crate) enum Unopened {
     WrongRows,
 }
 
-impl Default for SimStore {
-    fn default() -> Self {
-        let files = MemoryFiles::new();
-        let engine = Engine::open(&files, FILE, EngineOptions::tiny()).expect("the disk is new");
-        Self { files, engine, truth: Mutex::default() }
-    }
-}
-
 impl SimStore {
+    /// An empty store of the node with this disk.
+    pub(crate) fn new(owner: Incarnation) -> Self {
+        let files = MemoryFiles::new();
+        let options = EngineOptions::tiny().owned_by(owner);
+        let engine = Engine::open(&files, FILE, options).expect("the disk is new");
+        Self { files, owner, engine, truth: Mutex::default() }
+    }
+
     /// A hash of all true rows.
     pub(crate) fn hash(&self) -> u64 {
         self.truth().hash
@@ -116,7 +118,7 @@ impl SimStore {
     /// A store on a new disk with the same rows.
     pub(crate) fn fork(&self) -> Result<Self, StoreError> {
         let rows = self.scan(&[], None).map(|row| row.map(|(key, value)| (key, Some(value))));
-        let fork = Self::default();
+        let fork = Self::new(self.owner);
         fork.commit(Batch { rows: rows.collect::<Result<_, _>>()? })?;
         Ok(fork)
     }
@@ -214,7 +216,7 @@ impl SimStore {
 
     /// The store as the next process finds it.
     pub(crate) fn reopened(&self) -> Result<Self, Unopened> {
-        let engine = Engine::open(&self.files, FILE, EngineOptions::tiny());
+        let engine = Engine::open(&self.files, FILE, EngineOptions::tiny().owned_by(self.owner));
         let engine = engine.map_err(Unopened::Failed)?;
         let is_damaged = self.was_damaged();
         let found = if is_damaged {
@@ -225,7 +227,7 @@ impl SimStore {
         let found = found.map_err(Unopened::Failed)?;
         let rows = self.truth().persisted_as(&found).ok_or(Unopened::WrongRows)?;
         let truth = Truth { is_damaged, ..Truth::of(rows) };
-        Ok(Self { files: self.files.clone(), engine, truth: truth.into() })
+        Ok(Self { files: self.files.clone(), owner: self.owner, engine, truth: truth.into() })
     }
 
     /// An engine on a copy of the file, so that a check does not reveal damage to the node.
@@ -504,11 +506,11 @@ mod tests {
 
     #[test]
     fn the_hash_is_that_of_the_rows() {
-        let store = SimStore::default();
+        let store = SimStore::new(Incarnation::NONE);
         put(&store, &[("a", Some("1")), ("b", Some("2"))]);
         put(&store, &[("a", Some("3")), ("a", Some("4")), ("b", None), ("c", None)]);
         assert_eq!(store.hash(), Truth::of(rows_of(&store)).hash);
-        let other = SimStore::default();
+        let other = SimStore::new(Incarnation::NONE);
         put(&other, &[("a", Some("4"))]);
         assert_eq!(store.hash(), other.hash());
         put(&other, &[("a", Some("5"))]);
@@ -519,7 +521,7 @@ mod tests {
     fn a_crash_in_a_persist_keeps_all_of_it_or_nothing() {
         let mut lengths = std::collections::BTreeSet::new();
         for seed in 0..50 {
-            let store = SimStore::default();
+            let store = SimStore::new(Incarnation::NONE);
             let mut rng = Rng::new(seed);
             put(&store, &[("a", Some("1")), ("b", Some("1"))]);
             store.persist().unwrap();

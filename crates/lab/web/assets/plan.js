@@ -29,6 +29,7 @@ export const FAULTS = {
   jump: ['Clock jump', { node: 0, by_ms: 10_000 }],
   repair_time: ['Repair log time', { node: 0 }],
   transfer: ['Transfer leadership', { to: 1 }],
+  mount: ['Mount a wrong disk', { node: 0, finds: 'no_log', for_ms: 2000 }],
   mislead: ['Mislead about members', { node: 0, others: [1], for_ms: 2000 }],
 };
 

@@ -15,13 +15,11 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
-
-use rustix::fs::{Access, access};
 
 use crate::{
     Disks, Error, Identity, LOST_MEMBER, Loaded, RecoveredLog, Step, Wal, WalOptions,
@@ -126,17 +124,14 @@ impl DataDir {
     ///
     /// # Errors
     /// If another process has locked the directory, it belongs to another node, it is empty without
-    /// a bootstrap, a part of it is missing, or the disk fails. If it has another format; it is
-    /// then unchanged.
+    /// a bootstrap, or the disk fails. If [`DataDir::inspect`] refuses it; it is then unchanged.
     pub fn open(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Self, Error> {
         let shown = || path.display().to_string();
-        private::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
-        // Even the lock writes a file, and a directory of another format must stay as it is.
-        if let Err(error @ (Error::Obsolete { .. } | Error::UnknownVersion { .. })) =
-            Identity::read(path)
-        {
-            return Err(error);
+        // Even the lock writes a file, and a directory that is refused must stay as it is.
+        if Self::inspect(path)?.is_none() && bootstrap == Bootstrap::No {
+            return Err(Error::Empty { path: path.into() });
         }
+        private::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
         let lock = lock(path)?;
         let known = Identity::read(path)?;
         let identity = match known {
@@ -161,40 +156,6 @@ impl DataDir {
         Ok(Self { inner: Arc::new(opened) })
     }
 
-    /// Reads the identity of a directory without a lock or a change; `None` if it is empty or absent.
-    ///
-    /// # Errors
-    /// If the identity is damaged, of another format, or missing beside a log or state.
-    pub fn inspect(path: &Path) -> Result<Option<Identity>, Error> {
-        let identity = Identity::read(path)?;
-        if identity.is_none() {
-            check_empty(path)?;
-        }
-        Ok(identity)
-    }
-
-    /// Checks, without a change, that this process could write to a directory or create it, and
-    /// that its log exists if it had one.
-    ///
-    /// # Errors
-    /// If the directory is not usable.
-    pub fn check_usable(path: &Path) -> Result<(), Error> {
-        let failed = |error| Error::io("write to", path.display().to_string(), error);
-        let absolute = std::path::absolute(path).map_err(failed)?;
-        let nearest = absolute.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&absolute);
-        access(nearest.join("."), Access::WRITE_OK).map_err(|error| failed(error.into()))?;
-        if path.join(LOCK_FILE).exists() {
-            // Another user, usually root, may have run a node here.
-            OpenOptions::new().write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
-        }
-        if Identity::read(path)?.is_some_and(|identity| identity.log_begun)
-            && !has_files(path, WAL_DIRECTORY)
-        {
-            return Err(Error::Missing { what: format!("the log in {}", path.display()) });
-        }
-        Ok(())
-    }
-
     /// Empties the directory of a founder that its cluster has refused, so that it can join. The
     /// caller must know that the cluster has another disk under this id: no quorum has then
     /// counted this one. After a crash, the call can be repeated.
@@ -208,6 +169,8 @@ impl DataDir {
         let _lock = lock(path)?;
         let Some(identity) = Identity::read(path)? else { return Ok(()) };
         assert!(identity.cluster_id.is_none(), "only a disk outside any cluster is discarded");
+        // Otherwise a start after a crash would wait for the log to come back.
+        Identity { log_begun: false, ..identity }.write(path)?;
         let failed = |error| Error::io("empty", path.display().to_string(), error);
         for part in [WAL_DIRECTORY, STATE_DIRECTORY].map(|part| path.join(part)) {
             if part.exists() {
@@ -337,8 +300,8 @@ impl DataDir {
         let files = DiskFiles::open(&path)
             .map_err(|error| Error::io("open", path.display().to_string(), error))?;
         let files = files.with_reserve(self.inner.path.join(RESERVE_FILE));
-        let begun = self.identity().log_begun;
-        let options = WalOptions { salt: salt(), begun, ..options };
+        let Identity { log_begun: begun, incarnation: owner, .. } = self.identity();
+        let options = WalOptions { salt: salt(), begun, owner, ..options };
         let opened = Wal::open_repairing(files, options, loaded, state)?;
         self.inner.change_identity(|identity| {
             identity.log_begun = true;
@@ -371,7 +334,8 @@ impl DataDir {
     /// # Errors
     /// If the store is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
-        let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(Error::of_state)?;
+        let store = Engine::open_owned(&self.inner.state(STATE_FILE), self.identity().incarnation)
+            .map_err(Error::of_state)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
         self.sync_state_directory()?;
@@ -438,7 +402,8 @@ impl DataDir {
     pub fn begin_state(&self) -> Result<(Arc<dyn Store>, PendingState), Error> {
         let path = self.inner.state(INCOMING_FILE);
         remove(&path).map_err(|error| Error::io("remove", path.display().to_string(), error))?;
-        let store: Arc<dyn Store> = Arc::new(Engine::open_path(&path)?);
+        let store: Arc<dyn Store> =
+            Arc::new(Engine::open_owned(&path, self.identity().incarnation)?);
         Ok((Arc::clone(&store), PendingState { store, file: Some(path) }))
     }
 
@@ -516,7 +481,7 @@ fn has_files(path: &Path, part: &str) -> bool {
     fs::read_dir(path.join(part)).is_ok_and(|mut files| files.next().is_some())
 }
 
-fn check_empty(path: &Path) -> Result<(), Error> {
+pub(crate) fn check_empty(path: &Path) -> Result<(), Error> {
     let parts = [(WAL_DIRECTORY, "a log"), (STATE_DIRECTORY, "state")];
     let full = parts.into_iter().find(|(part, _)| has_files(path, part));
     full.map_or(Ok(()), |(_, found)| Err(Error::NoIdentity { path: path.into(), found }))

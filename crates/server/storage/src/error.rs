@@ -9,7 +9,10 @@ use rustix::io::Errno;
 
 use quorate_state_machine::UPGRADE_STEPS;
 use quorate_store::StoreError;
-use quorate_types::NodeId;
+use quorate_types::{Incarnation, NodeId};
+
+/// If a disk fails to read more bytes than this, it has an outage, which may end, and not bad sectors.
+pub(crate) const BAD_BYTES_MAX: u64 = 8 << 10;
 
 /// Advice for a member whose data is missing or corrupt. While the others serve writes, they have all
 /// acknowledged ones; only then may this member's files be discarded.
@@ -141,6 +144,20 @@ pub enum Error {
         path: PathBuf,
         /// What was found.
         found: &'static str,
+    },
+    /// The log or the state was written in another data directory.
+    #[error(
+        "{file} belongs to another member or cluster: it is from disk {found}, and this data directory \
+         is disk {owner}; nothing was changed. Mount this node's own files there, and return these to \
+         their member"
+    )]
+    Foreign {
+        /// The file.
+        file: String,
+        /// The owner that the file names.
+        found: Incarnation,
+        /// The incarnation of the directory.
+        owner: Incarnation,
     },
     /// The directory belongs to another cluster.
     #[error("the data directory {path} belongs to cluster {found}, not to cluster {wanted}")]

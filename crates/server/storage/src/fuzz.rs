@@ -22,7 +22,7 @@ fn fuzz_disks() {
 
 #[test]
 fn fuzz_identities() {
-    let good = include_str!("../../../../tests/golden/identity-v10.toml");
+    let good = include_str!("../../../../tests/golden/identity-v11.toml");
     Target::new("identities", 1_000).allocating(256, 256 << 10).damaged_texts(&[good], |text| {
         let _ = Identity::decode(text, "identity");
         if let Ok(identity) = Identity::decode(&mended(text), "identity") {

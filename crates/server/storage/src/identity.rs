@@ -18,7 +18,7 @@ pub(crate) const IDENTITY_FILE: &str = "identity";
 /// Marks the directory of a standby, in which no node may start.
 pub(crate) const STANDBY_FILE: &str = "standby";
 /// The format of the whole directory. Releases 0.1 and 0.2 have format 9.
-const FORMAT_VERSION: u64 = 10;
+const FORMAT_VERSION: u64 = 11;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

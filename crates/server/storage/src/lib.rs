@@ -13,6 +13,7 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 mod identity;
+mod inspect;
 mod joined;
 mod known_members;
 mod peer_addresses;
@@ -32,6 +33,7 @@ pub use disks::Disks;
 pub use draft::record_draft;
 pub use error::{Error, LOST_MEMBER, lost_member};
 pub use identity::Identity;
+pub use inspect::check_owner;
 pub use known_members::KnownMembers;
 pub use probe::{StorageProbe, StorageProblem};
 pub use repairs::{recent_repairs, record_repair};

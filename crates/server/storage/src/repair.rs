@@ -2,18 +2,22 @@
 //!
 //! Only a checksum proves that a small file is damaged. A file that cannot be read is never discarded.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, io, path::Path};
 
 use crate::{
     DataDir, Disks, Error, KnownMembers, PendingState,
-    data_dir::{WAL_DIRECTORY, lock},
+    data_dir::{STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY, lock},
     disks::DISKS_FILE,
+    error::BAD_BYTES_MAX,
     joined,
     known_members::MEMBERS_FILE,
     wal::ReadOnlyLog,
 };
-use quorate_store::files::DiskFiles;
+use quorate_store::files::{DiskFiles, Files as _};
 use quorate_types::LogIndex;
+
+/// The unit in which reads fail, in bytes.
+const PAGE_BYTES: usize = 4_096;
 
 impl DataDir {
     /// Prepares a directory for [`DataDir::open`]: discards the damaged small files that a node can do
@@ -52,6 +56,31 @@ impl DataDir {
     pub fn log_start(&self) -> Result<LogIndex, Error> {
         let files = DiskFiles::read_only(&self.path().join(WAL_DIRECTORY));
         Ok(ReadOnlyLog::open(files)?.start.index)
+    }
+
+    /// Reads the whole file of a state that could not be opened. The store takes every failed read for
+    /// damage, but in an outage of the disk the state is not lost.
+    ///
+    /// # Errors
+    /// If the disk fails to read more than a few sectors.
+    pub fn check_state_disk(&self) -> Result<(), Error> {
+        let files = DiskFiles::read_only(&self.path().join(STATE_DIRECTORY));
+        let failed = |error| Error::io("read", files.path_of(STATE_FILE), error);
+        let file = match files.open(STATE_FILE) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(failed)?,
+        };
+        let mut page = [0; PAGE_BYTES];
+        let mut bad_bytes = 0;
+        for number in 0..file.len().map_err(failed)? / PAGE_BYTES as u64 {
+            if let Err(error) = file.read_at(&mut page, number * PAGE_BYTES as u64) {
+                bad_bytes += PAGE_BYTES as u64;
+                if bad_bytes > BAD_BYTES_MAX {
+                    return Err(failed(error));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Like [`DataDir::switch_state`], for a state that could not be opened.

@@ -18,7 +18,7 @@ mod overlay;
 mod store;
 
 pub use damage::{Found, scan_readable};
-pub use engine::{Engine, EngineOptions, limit_memory, read_only};
+pub use engine::{Engine, EngineOptions, limit_memory, owner_of, read_only};
 pub use error::{Damage, StoreError};
 pub use frames::compressed_blocks;
 pub use memory::MemoryStore;

@@ -3,7 +3,8 @@
 
 use crate::{
     plan::{
-        DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, contenders, damage,
+        DiskFault, Fault, FaultFamily, LEADER, Mounted, Plan, Settings, Timed, VERSION, contenders,
+        damage,
         features::{Features, Workload},
         file::NODES_MAX,
         panics, rot,
@@ -65,6 +66,7 @@ fn faults(settings: &mut Settings, features: &Features, root: &Rng) -> Vec<Timed
     let company = in_company(&faults, &families, settings, &mut root.stream("company"));
     faults.extend(company);
     faults.extend(misled(settings, &mut root.stream("misled")));
+    faults.extend(wrong_mount(settings, &mut root.stream("mount")));
     spare_a_majority(settings, &mut faults);
     faults.extend(wrong_clocks(settings, &mut root.stream("wrong clocks")));
     if settings.founders > 0 {
@@ -327,6 +329,18 @@ fn misled(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
         Timed { at_ms: FAULTS_FROM_MS + rng.below(span), fault }
     };
     (0..times).map(|_| one(rng)).collect()
+}
+
+/// In every fourth plan, a node starts once without its log, or with a file of another member.
+fn wrong_mount(settings: &Settings, rng: &mut Rng) -> Option<Timed> {
+    if rng.below(4) > 0 {
+        return None;
+    }
+    let span = settings.faults_until_ms.saturating_sub(FAULTS_FROM_MS).max(1);
+    let node = if rng.below(2) == 0 { LEADER } else { 1 + rng.below(settings.nodes) };
+    let finds = [Mounted::NoLog, Mounted::OtherLog, Mounted::OtherState][pick(rng, 3)];
+    let fault = Fault::Mount { node, finds, for_ms: rng.below(1_500) };
+    Some(Timed { at_ms: FAULTS_FROM_MS + rng.below(span), fault })
 }
 
 /// In every second plan, clients send most calls without pauses, and rest in between.

@@ -48,6 +48,18 @@ pub enum Damage {
     OlderCopy,
 }
 
+/// What a start finds if a disk is mounted late or in the wrong place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mounted {
+    /// An empty directory instead of the log.
+    NoLog,
+    /// The log of another member.
+    OtherLog,
+    /// The state of another member.
+    OtherState,
+}
+
 /// How a place in the file of the state goes bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -106,6 +118,15 @@ pub enum Fault {
         /// The other members in its list; no node founds a cluster alone.
         others: Vec<u64>,
         /// When it starts again with the correct list.
+        for_ms: u64,
+    },
+    /// The process is killed, and its next start finds wrong files.
+    Mount {
+        /// The node.
+        node: u64,
+        /// What it finds.
+        finds: Mounted,
+        /// When it starts again with its own files.
         for_ms: u64,
     },
     /// The process is paused.
@@ -333,11 +354,12 @@ impl Fault {
 
     /// The names of all faults.
     #[must_use]
-    pub const fn names() -> [&'static str; 24] {
+    pub const fn names() -> [&'static str; 25] {
         [
             "crash",
             "kill",
             "mislead",
+            "mount",
             "pause",
             "wipe",
             "bit_flip",
@@ -383,6 +405,7 @@ impl Fault {
             Self::Crash { for_ms, .. }
             | Self::Kill { for_ms, .. }
             | Self::Mislead { for_ms, .. }
+            | Self::Mount { for_ms, .. }
             | Self::Pause { for_ms, .. }
             | Self::Wipe { for_ms, .. }
             | Self::BitFlip { for_ms, .. }
@@ -436,6 +459,7 @@ impl Fault {
             Self::Crash { node, .. }
             | Self::Kill { node, .. }
             | Self::Mislead { node, .. }
+            | Self::Mount { node, .. }
             | Self::Pause { node, .. }
             | Self::Wipe { node, .. }
             | Self::BitFlip { node, .. }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use damage::episode as damage_episode;
 pub use draw::draw;
-pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Rot};
+pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Mounted, Rot};
 pub(crate) use file::SPAN_MS_MAX;
 pub use file::{PlanError, UnknownBug};
 

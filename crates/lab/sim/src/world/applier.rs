@@ -366,7 +366,7 @@ fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), Sn
         delta.merge(&store, || {})?;
         return Ok((head, Arc::new(store)));
     }
-    let store = Arc::new(SimStore::default());
+    let store = Arc::new(SimStore::new(old.owner));
     let mut loader = SnapshotLoader::new(store.as_ref());
     transfer.chunks.iter().try_for_each(|chunk| loader.feed(chunk))?;
     Ok((loader.finish()?, store))

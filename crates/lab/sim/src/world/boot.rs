@@ -45,6 +45,15 @@ impl World {
         if self.nodes[node].process.is_some() || self.nodes[node].lost {
             return Ok(());
         }
+        let me = &self.nodes[node];
+        match me.check_owner(&me.files, &me.store.files) {
+            Ok(()) => {}
+            // No superblock can be read, so an operator deletes the state.
+            Err(error @ storage::Error::Io { .. }) if !me.store.opens() => {
+                return self.replace_state(node, &error);
+            }
+            Err(error) => return self.cannot_start(node, &error.into()),
+        }
         match self.nodes[node].store.reopened() {
             Ok(store) => self.nodes[node].store = Arc::new(store),
             Err(Unopened::Failed(error)) => return self.cannot_start(node, &error.into()),

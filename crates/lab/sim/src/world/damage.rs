@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::{Damage, DataFile, Fault, Rot};
+use crate::{
+    invariants::Broken,
+    plan::{Damage, DataFile, Fault, Mounted, Rot},
+};
 use quorate_replica::replica::Event;
 use quorate_storage::Wal;
 use quorate_store::files::{Files as _, MemoryFiles};
@@ -78,6 +81,30 @@ impl World {
         me.damaged = true;
         me.evicted = LogIndex::ZERO;
         self.start_again(node, for_ms, true, &format!("its file {name} is damaged: {how:?}"))
+    }
+
+    /// Kills a node, and starts it once with wrong files, and later with its own. The other member is the
+    /// next one. `false` if the node does not run, or if damage may hide the owner of the other's files.
+    pub(super) fn mount_wrongly(&mut self, node: usize, finds: Mounted, for_ms: u64) -> bool {
+        let next = (node + 1) % self.nodes.len();
+        let other = &self.nodes[next];
+        let is_intact = other.log_begun && !other.damaged && !other.store.was_damaged();
+        let is_possible = finds == Mounted::NoLog || (next != node && is_intact);
+        if !is_possible || !self.kill(node) {
+            return false;
+        }
+        let me = &self.nodes[node];
+        let other = &self.nodes[next];
+        let checked = match finds {
+            Mounted::NoLog => me.check_owner(&MemoryFiles::new(), &me.store.files),
+            Mounted::OtherLog => me.check_owner(&other.files, &me.store.files),
+            Mounted::OtherState => me.check_owner(&me.files, &other.store.files),
+        };
+        if checked.is_ok() {
+            let message = format!("node {} starts although it finds {finds:?}", node + 1);
+            self.found.get_or_insert(Broken::new("files-are-its-own", message));
+        }
+        self.start_again(node, for_ms, true, &format!("is killed, and then finds {finds:?}"))
     }
 
     /// Damages places in the file of a node's state; `false` if it is no member yet, or no more.

@@ -3,13 +3,16 @@
 
 use prost::Message as _;
 
-use crate::plan::{DiskFault, Fault, LEADER, Rot};
+use crate::{
+    plan::{DiskFault, Fault, LEADER, Rot},
+    store::SimStore,
+};
 use quorate_proto::command::v1::{Command, command};
 use quorate_replica::calls::CallKind;
 use quorate_state_machine as machine;
 use quorate_storage::Disks;
 use quorate_store::files::{Fault as FileFault, Files as _};
-use quorate_types::{Duration, Instant, LogTime, NodeId};
+use quorate_types::{Duration, Incarnation, Instant, LogTime, NodeId};
 
 use super::{World, WorldEvent, node::place, state::Phase};
 
@@ -53,6 +56,7 @@ impl World {
             Fault::Mislead { node, ref others, for_ms } => {
                 self.mislead(index(node), others, for_ms)
             }
+            Fault::Mount { node, finds, for_ms } => self.mount_wrongly(index(node), finds, for_ms),
             Fault::Wipe { node, for_ms } => self.wipe(index(node), for_ms),
             Fault::BitFlip { node, for_ms } => self.flip_bit(index(node), for_ms),
             Fault::Damage { node, file, how, for_ms } => {
@@ -286,8 +290,8 @@ impl World {
         self.crash(node);
         let me = &mut self.nodes[node];
         me.files = quorate_store::files::MemoryFiles::new();
-        me.store = std::sync::Arc::default();
         me.incarnation = super::node::uuid(&mut me.rng);
+        me.store = SimStore::new(Incarnation::new(me.incarnation)).into();
         me.cluster = None;
         me.disks = Disks::new();
         me.wiped = true;

@@ -22,7 +22,7 @@ use quorate_replica::{
 use quorate_state_machine::{Machine, MachineConfig, PlantedPanic};
 use quorate_storage::{Disks, Wal, WalOptions};
 use quorate_store::{Damage, files::MemoryFiles};
-use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
+use quorate_types::{ClusterId, Incarnation, Instant, LogIndex, NodeId, Rng};
 
 use super::{
     actors::{clients::Attempt, owners::Owners},
@@ -228,13 +228,14 @@ impl Node {
         let place = usize::try_from(id).expect("a few nodes") - 1;
         let of = |values: &[i64]| values.get(place).copied().unwrap_or(0);
         let mut rng = rng.stream(&format!("node {id}"));
+        let incarnation = uuid(&mut rng);
         Self {
             clock: Clock::new(of(&settings.drift_ppm), of(&settings.skew_ms)),
             support: Support::new(quorate_state_machine::FEATURE_LEVEL, 0),
             has_allowed: 0,
             files: MemoryFiles::new(),
-            store: Arc::default(),
-            incarnation: uuid(&mut rng),
+            store: Arc::new(SimStore::new(Incarnation::new(incarnation))),
+            incarnation,
             cluster: None,
             disks: Disks::new(),
             durable: DurableLog::default(),
@@ -282,7 +283,17 @@ impl Node {
     pub(super) fn wal_options(&self, settings: &Settings) -> WalOptions {
         let segment_bytes = settings.segment_bytes;
         let begun = self.log_begun;
-        WalOptions { segment_bytes, salt: 0x5eed, begun, ..WalOptions::default() }
+        let owner = Incarnation::new(self.incarnation);
+        WalOptions { segment_bytes, salt: 0x5eed, begun, owner, ..WalOptions::default() }
+    }
+
+    /// Checks whose files it has, as a start does first.
+    pub(super) fn check_owner(
+        &self,
+        log: &MemoryFiles,
+        state: &MemoryFiles,
+    ) -> Result<(), quorate_storage::Error> {
+        quorate_storage::check_owner(log, state, Incarnation::new(self.incarnation), self.log_begun)
     }
 
     /// The process, if this start of it is still running.

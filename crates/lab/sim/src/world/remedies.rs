@@ -54,11 +54,12 @@ impl World {
 
     /// Replaces a state by one that reaches the start of the log, if that is known, and starts again.
     fn copy_state(&mut self, node: usize, log_start: Option<LogIndex>) {
+        let owner = self.nodes[node].store.owner;
         let copy = |(other, start): (usize, LogIndex)| {
             let process = self.nodes[other].process.as_deref()?;
             let answers = self.nodes[other].paused_until.is_none() && !self.net.is_cut(other, node);
             (answers && process.machine.head().index >= start).then_some(())?;
-            let store = SimStore::default();
+            let store = SimStore::new(owner);
             let mut loader = SnapshotLoader::new(&store);
             for chunk in SnapshotWriter::new(process.store.snapshot()) {
                 loader.feed(&chunk.ok()?).expect("the chunks are intact");
@@ -67,7 +68,7 @@ impl World {
             Some(store)
         };
         let copied = log_start.and_then(|start| match start {
-            LogIndex::ZERO => Some(SimStore::default()),
+            LogIndex::ZERO => Some(SimStore::new(owner)),
             _ => (0..self.nodes.len()).map(|other| (other, start)).find_map(copy),
         });
         if let Some(store) = copied {

@@ -2,7 +2,7 @@
 
 use crate::plans;
 use quorate_sim::{
-    plan::{Damage, DataFile, Fault, Plan, Timed, damage_episode},
+    plan::{Damage, DataFile, Fault, Mounted, Plan, Timed, damage_episode},
     run,
 };
 use quorate_types::Rng;
@@ -35,6 +35,18 @@ fn no_damage_of_one_file_loses_a_write_or_leaves_a_member_stuck() {
             assert!(took_effect, "{case}");
         }
     }
+}
+
+#[test]
+fn a_member_refuses_wrong_files_and_returns_with_its_own() {
+    let mut plan = plans::busy(0, 4_000);
+    plan.intents.truncate(30);
+    for (node, finds) in (1..).zip([Mounted::NoLog, Mounted::OtherLog, Mounted::OtherState]) {
+        plan.faults.push(Timed { at_ms: 3_000, fault: Fault::Mount { node, finds, for_ms: 100 } });
+    }
+    let outcome = run(&plan, false);
+    assert_eq!(outcome.broken, None);
+    assert_eq!(outcome.counts.faults.get("mount"), Some(&3));
 }
 
 /// A member gets an older log. Any later election would free it, so the leader stays.

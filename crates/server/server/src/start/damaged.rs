@@ -56,6 +56,7 @@ pub(super) async fn replace_state(
     damage: quorate_replica::Error,
 ) -> Result<(), Error> {
     let data = DataDir::open(&config.given.data_dir, NodeId::ZERO, Bootstrap::No)?;
+    aside(|| data.check_state_disk())?;
     let log_start = aside(|| data.log_start())?;
     let cause = damage.without_advice();
     if log_start.is_zero() {

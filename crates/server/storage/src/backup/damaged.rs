@@ -54,8 +54,9 @@ impl DamagedMember {
         if !path.join(STATE_DIRECTORY).is_dir() && !path.join(WAL_DIRECTORY).is_dir() {
             return Err(StoppedError::NoData(path.into()));
         }
-        if let Err(error @ (Error::UnknownVersion { .. } | Error::Obsolete { .. })) =
-            DataDir::inspect(path)
+        if let Err(
+            error @ (Error::UnknownVersion { .. } | Error::Obsolete { .. } | Error::Foreign { .. }),
+        ) = DataDir::inspect(path)
         {
             return Err(error.into());
         }

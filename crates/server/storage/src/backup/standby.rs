@@ -206,6 +206,8 @@ impl StandbyDir {
         self.remove_next()?;
         let path = &self.path;
         let incarnation = Incarnation::new(quorate_runtime::random());
+        // Opening the state gives it its owner.
+        Engine::open_owned(&self.state(STATE_FILE), incarnation).map_err(Error::from)?;
         Disks::new().write(path)?;
         Identity { node_id, incarnation, cluster_id: None, log_begun: false }.write(path)?;
         fs::rename(path.join(STANDBY_FILE), path.join(PROMOTED_FILE))

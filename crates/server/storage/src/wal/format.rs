@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! header   magic 8 · version u32 · crc u32 · sequence u64 · previous end u64 · previous crc u32
-//!          · salt u32 · length of the file u64
+//!          · salt u32 · length of the file u64 · owner 16
 //! batch    length u32 = 40 · crc u32 · kind u8 = 1 · 0 0 0 · previous crc u32 · offset u64
 //!          · durable sequence u64 · durable offset u64 · bytes of records u32 · salt u32
 //! record   length of body u32 · crc u32 · kind u8 · body
@@ -27,7 +27,7 @@ use crc32c::{crc32c, crc32c_append};
 
 use crate::wal::state::LogState;
 use quorate_raft::{Entry, HardState, LogStart, Membership, Payload};
-use quorate_types::{LogIndex, LogTime, NodeId, Term, plant};
+use quorate_types::{Incarnation, LogIndex, LogTime, NodeId, Term, plant};
 
 pub(super) const SECTOR: u64 = 512;
 pub(super) const BATCH_HEADER: usize = 48;
@@ -81,6 +81,8 @@ pub(super) struct SegmentHeader {
     pub(super) chain: u32,
     /// The length of this file. It is durable before the header is written, and never changes.
     pub(super) file_bytes: u64,
+    /// The data directory that the log belongs to.
+    pub(super) owner: Incarnation,
 }
 
 /// The result of reading a segment's first sector.
@@ -102,7 +104,7 @@ impl SegmentHeader {
         bytes.extend_from_slice(&self.chain.to_le_bytes());
         bytes.extend_from_slice(&self.id.salt.to_le_bytes());
         bytes.extend_from_slice(&self.file_bytes.to_le_bytes());
-        bytes.resize(SEGMENT_HEADER, 0);
+        bytes.extend_from_slice(&self.owner.to_bytes());
         let crc = header_crc(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes.resize(SECTOR as usize, 0);
@@ -127,11 +129,13 @@ impl SegmentHeader {
         let chain = rest.u32().expect("64 bytes");
         let salt = rest.u32().expect("64 bytes");
         let file_bytes = rest.u64().expect("64 bytes");
+        let owner = Incarnation::from_bytes(rest.0.try_into().expect("64 bytes"));
         HeaderRead::Header(Self {
             id: SegmentId { sequence, salt },
             previous_end,
             chain,
             file_bytes,
+            owner,
         })
     }
 }

@@ -13,10 +13,15 @@ use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 use quorate_store::files::{Files as _, MemoryFiles};
-use quorate_types::{LogIndex, LogTime, NodeId, Rng, Term};
+use quorate_types::{Incarnation, LogIndex, LogTime, NodeId, Rng, Term};
 
-const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4_096, spare_segments_max: 1, salt: 9, begun: false };
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 4_096,
+    spare_segments_max: 1,
+    salt: 9,
+    begun: false,
+    owner: Incarnation::NONE,
+};
 
 /// A log of several segments, with every kind of record and payload.
 fn log(rng: &mut Rng) -> MemoryFiles {

@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_raft::{Append, LogStart, Stored};
 use quorate_store::files::{File, Files};
-use quorate_types::{LogIndex, LogTime, Term, plant};
+use quorate_types::{Incarnation, LogIndex, LogTime, Term, plant};
 
 /// A buffer larger than this is freed after the sync.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -43,11 +43,19 @@ pub struct WalOptions {
     /// Whether the log is known to have been opened before. If so, a damaged first segment is
     /// corruption; otherwise it may have been left unfinished.
     pub begun: bool,
+    /// The owner that new segments name. [`crate::check_owner`] checks that of the existing ones.
+    pub owner: Incarnation,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: 16 << 20, spare_segments_max: 4, salt: 0, begun: false }
+        Self {
+            segment_bytes: 16 << 20,
+            spare_segments_max: 4,
+            salt: 0,
+            begun: false,
+            owner: Incarnation::NONE,
+        }
     }
 }
 
@@ -126,7 +134,8 @@ impl Wal {
             opened => return opened.map(|(wal, log)| (wal, log, None)),
         };
         let spare_bytes = options.segment_bytes.next_multiple_of(SECTOR);
-        if !salvage::rewrite(files.as_ref(), state, loaded, spare_bytes)? {
+        let target = salvage::Target { owner: options.owner, spare_bytes };
+        if !salvage::rewrite(files.as_ref(), &damage, state, loaded, target)? {
             return Err(damage);
         }
         let (wal, log) = Self::open_shared(files, options, loaded)?;
@@ -420,6 +429,7 @@ impl Wal {
             previous_end: self.tail.offset,
             chain: self.tail.chain,
             durable: self.durable,
+            owner: self.options.owner,
         };
         let mut batch = vec![0; BATCH_HEADER];
         format::put_state(&mut batch, &self.synced);
@@ -503,7 +513,13 @@ fn first_segment(files: &dyn Files, options: WalOptions) -> Result<Tail, Error> 
     let bytes = options.segment_bytes.next_multiple_of(SECTOR).max(4 * SECTOR);
     let file = create(files, &segment_name(1), bytes)?;
     let id = SegmentId { sequence: 1, salt: options.salt };
-    let opening = SegmentStart { id, previous_end: 0, chain: 0, durable: SegmentOffset::default() };
+    let opening = SegmentStart {
+        id,
+        previous_end: 0,
+        chain: 0,
+        durable: SegmentOffset::default(),
+        owner: options.owner,
+    };
     let mut tail = opening.write(files, file, bytes, vec![0; BATCH_HEADER])?;
     tail.file
         .sync_data()
@@ -517,6 +533,7 @@ struct SegmentStart {
     previous_end: u64,
     chain: u32,
     durable: SegmentOffset,
+    owner: Incarnation,
 }
 
 impl SegmentStart {
@@ -528,9 +545,10 @@ impl SegmentStart {
         bytes: u64,
         mut batch: Vec<u8>,
     ) -> Result<Tail, Error> {
-        let Self { id, previous_end, chain, durable } = *self;
+        let Self { id, previous_end, chain, durable, owner } = *self;
         let sequence = id.sequence;
-        let mut start = SegmentHeader { id, previous_end, chain, file_bytes: bytes }.encode();
+        let mut start =
+            SegmentHeader { id, previous_end, chain, file_bytes: bytes, owner }.encode();
         let chain = format::seal(&mut batch, id, SECTOR, chain, durable);
         start.extend_from_slice(&batch);
         assert!(bytes.is_multiple_of(SECTOR), "a segment has whole sectors");

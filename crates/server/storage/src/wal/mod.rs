@@ -6,12 +6,13 @@
 //!
 //! `format` defines the bytes, `state` what they change, `recover` reads them at the start, `log`
 //! writes them, and `reader` reads old entries for members that catch up. `salvage` rewrites a log
-//! whose damage the state makes harmless.
+//! whose damage the state makes harmless, and `owner` refuses that of another member.
 
 mod format;
 #[cfg(test)]
 mod fuzz;
 mod log;
+mod owner;
 mod read_only;
 mod reader;
 mod recover;
@@ -20,6 +21,7 @@ mod segment;
 mod state;
 
 pub use log::{Wal, WalOptions};
+pub(crate) use owner::check_log_owner;
 pub(crate) use read_only::ReadOnlyLog;
 pub use reader::LogReader;
 pub(crate) use salvage::entries_after;

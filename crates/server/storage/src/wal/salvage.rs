@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, io, ops::Range};
 
 use crate::{
     Error,
-    error::is_unreadable,
+    error::{BAD_BYTES_MAX, is_unreadable},
     wal::{
         format::{
             self, BATCH_HEADER, BatchHeader, HeaderRead, Record, SECTOR, SegmentHeader, SegmentId,
@@ -24,29 +24,43 @@ use crate::{
 };
 use quorate_raft::{Entry, LogStart};
 use quorate_store::files::Files;
-use quorate_types::{LogIndex, plant};
+use quorate_types::{Incarnation, LogIndex, plant};
 
 /// A rewritten batch ends with the entry that reaches this many bytes.
 const BATCH_BYTES: u64 = 256 << 10;
 
-/// Replaces the log with its intact end, and returns whether that was possible. `state` is the last
-/// entry in the durable state. A segment of `spare_bytes` could be recycled.
+/// The properties of the new segment.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) owner: Incarnation,
+    /// A segment of this size could be recycled, so the new one has another.
+    pub(super) spare_bytes: u64,
+}
+
+/// Replaces the log with its intact end, and returns whether that was possible. `damage` has kept the
+/// log from opening, and `state` is the last entry in the durable state.
 pub(super) fn rewrite(
     files: &dyn Files,
+    damage: &Error,
     state: LogStart,
     loaded: Loaded,
-    spare_bytes: u64,
+    target: Target,
 ) -> Result<bool, Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
     let old = sequences(&names);
     let scan = Scan::of(files, &old, loaded)?;
+    // A failed read is damage only if it fails again, and the disk reads nearly all else.
+    let has_passed = matches!(damage, Error::Io { .. }) && scan.unreadable_bytes == 0;
+    if has_passed || scan.unreadable_bytes > BAD_BYTES_MAX {
+        return Ok(false);
+    }
     let (Some(salt), Some(newest)) = (scan.salt, old.last()) else { return Ok(false) };
     let Some((log, entries)) = scan.finish().and_then(|log| connect(log, state)) else {
         return Ok(false);
     };
     // Skipping a number leaves the gap that the module's documentation describes.
     let id = SegmentId { sequence: newest.saturating_add(2), salt };
-    let bytes = encode(id, log, &entries, spare_bytes);
+    let bytes = encode(id, log, &entries, target);
     let replace = || -> io::Result<()> {
         for spare in names.iter().filter(|name| name.ends_with(".spare")) {
             files.remove(spare)?;
@@ -154,6 +168,7 @@ struct Scan {
     is_end: bool,
     /// Up to where any header proves the log to have been durable.
     proven: SegmentOffset,
+    unreadable_bytes: u64,
 }
 
 impl Scan {
@@ -170,6 +185,7 @@ impl Scan {
 
     /// `None` if the segment belongs to another log, or has a record that no log can have.
     fn segment(&mut self, segment: &ReadableSegment, loaded: Loaded) -> Option<()> {
+        self.unreadable_bytes += segment.unreadable.len() as u64 * SECTOR;
         let Some(salt) = segment.salt(self.salt) else { return Some(()) };
         if *self.salt.get_or_insert(salt) != salt {
             return None;
@@ -256,8 +272,8 @@ fn connect(log: Replay, state: LogStart) -> Option<(LogState, Vec<Entry>)> {
     Some((LogState { hard, leader_term, start, last: start.index }, entries))
 }
 
-/// A full segment with a whole log. Its size is never `spare_bytes`.
-fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64) -> Vec<u8> {
+/// A full segment with a whole log. Its size is never that of a spare.
+fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], target: Target) -> Vec<u8> {
     let mut bytes = vec![0; SECTOR as usize];
     let mut chain = 0;
     let mut write = |put: &dyn Fn(&mut Vec<u8>)| {
@@ -285,9 +301,10 @@ fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64)
     // As in `Wal::prove`. Damage in the last batch would otherwise pass for a torn write.
     write(&|batch| format::put_append(batch, hard, leader_term, Some(last.next()), None, &[]));
     let closed = bytes.len() as u64 + SECTOR;
-    let file_bytes = if closed == spare_bytes { closed + SECTOR } else { closed };
+    let file_bytes = if closed == target.spare_bytes { closed + SECTOR } else { closed };
     bytes.resize(usize::try_from(file_bytes).expect("the entries are in memory"), 0);
-    let header = SegmentHeader { id, previous_end: 0, chain: 0, file_bytes }.encode();
+    let header =
+        SegmentHeader { id, previous_end: 0, chain: 0, file_bytes, owner: target.owner }.encode();
     bytes[..header.len()].copy_from_slice(&header);
     bytes
 }

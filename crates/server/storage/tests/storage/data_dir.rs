@@ -4,11 +4,16 @@ use std::fs;
 
 use quorate_storage::{Bootstrap, DataDir, Error, WalOptions};
 use quorate_store::{Batch, Store};
-use quorate_types::{ClusterId, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{ClusterId, Incarnation, LogIndex, LogTime, NodeId, Term};
 
 const ONE: NodeId = NodeId::new(1);
-const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 64 << 10, spare_segments_max: 1, salt: 0, begun: false };
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 64 << 10,
+    spare_segments_max: 1,
+    salt: 0,
+    begun: false,
+    owner: Incarnation::NONE,
+};
 const CLUSTER: &str = "6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b";
 const OTHER_CLUSTER: &str = "7f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b";
 
@@ -67,9 +72,28 @@ fn rule_20_a_disk_that_was_wiped_in_part_is_refused() {
 
     fs::write(directory.path().join("identity"), identity).expect("writes");
     fs::remove_dir_all(directory.path().join("wal")).expect("is there");
-    let data = DataDir::open(directory.path(), ONE, Bootstrap::No).expect("the identity is there");
-    let error = data.open_wal(OPTIONS).map(|_| ()).expect_err("the log is gone");
+    let error = refusal(directory.path(), ONE, Bootstrap::Yes);
     assert!(matches!(error, Error::Missing { .. }), "{error}");
+}
+
+#[test]
+fn a_single_file_of_another_cluster_is_refused_also_with_the_same_node_id() {
+    let member = || {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = DataDir::open(directory.path(), ONE, Bootstrap::Yes).expect("it is free");
+        drop(data.open_wal(OPTIONS).expect("the log begins"));
+        // As after a snapshot.
+        data.switch_state(data.begin_state().expect("a new store").1).expect("the disk is well");
+        directory
+    };
+    let other = member();
+    for file in ["wal/0000000000000001.wal", "state/rows"] {
+        let own = member();
+        DataDir::inspect(own.path()).expect("its files are its own");
+        fs::copy(other.path().join(file), own.path().join(file)).expect("copied");
+        let error = refusal(own.path(), ONE, Bootstrap::Yes);
+        assert!(matches!(error, Error::Foreign { .. }), "{error}");
+    }
 }
 
 #[test]
@@ -98,11 +122,11 @@ fn a_damaged_or_newer_identity_is_refused() {
     let error = refusal(directory.path(), NodeId::new(2), Bootstrap::No);
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     let newer =
-        text[..text.rfind("checksum").expect("sealed")].replace("format = 10", "format = 11");
+        text[..text.rfind("checksum").expect("sealed")].replace("format = 11", "format = 12");
     let checksum = crc32c::crc32c(newer.as_bytes());
     fs::write(&path, format!("{newer}checksum = \"{checksum:08x}\"\n")).expect("writes");
     let error = refusal(directory.path(), ONE, Bootstrap::No);
-    assert!(matches!(error, Error::UnknownVersion { version: 11, .. }), "{error}");
+    assert!(matches!(error, Error::UnknownVersion { version: 12, .. }), "{error}");
 }
 
 #[test]

@@ -20,8 +20,13 @@ use quorate_store::{MemoryStore, files::MemoryFiles};
 use quorate_store::{Reader as _, Store as _};
 use quorate_types::{ClusterId, Incarnation, LogIndex, LogTime, NodeId, Term};
 
-const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4_096, spare_segments_max: 0, salt: 0, begun: false };
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 4_096,
+    spare_segments_max: 0,
+    salt: 0,
+    begun: false,
+    owner: Incarnation::NONE,
+};
 const SEGMENT: &str = "0000000000000001.wal";
 
 fn golden(name: &str, found: &[u8]) -> Vec<u8> {
@@ -106,17 +111,17 @@ fn the_log_writes_and_reads_version_2() {
 }
 
 #[test]
-fn the_identity_writes_and_reads_version_10() {
+fn the_identity_writes_and_reads_version_11() {
     let identity = Identity {
         node_id: NodeId::new(3),
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,
     };
-    let golden = golden("identity-v10.toml", identity.encode().as_bytes());
+    let golden = golden("identity-v11.toml", identity.encode().as_bytes());
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
-    assert_eq!(Identity::decode(&text, "identity").expect("version 10 is known"), identity);
+    assert_eq!(Identity::decode(&text, "identity").expect("version 11 is known"), identity);
 }
 
 #[test]

@@ -5,11 +5,16 @@ use bytes::Bytes;
 use quorate_raft::{Append, Entry, HardMark, LogMark, LogStart, Membership, Payload};
 use quorate_storage::{RecoveredLog, Wal, WalOptions};
 use quorate_store::files::{Fault, MemoryFiles};
-use quorate_types::{LogIndex, LogTime, NodeId, Rng, Term};
+use quorate_types::{Incarnation, LogIndex, LogTime, NodeId, Rng, Term};
 
 /// Small segments, so that every run fills, frees and recycles many.
-pub(crate) const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4_096, spare_segments_max: 2, salt: 0x5eed, begun: false };
+pub(crate) const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 4_096,
+    spare_segments_max: 2,
+    salt: 0x5eed,
+    begun: false,
+    owner: Incarnation::NONE,
+};
 
 /// A log and what it must hold.
 pub(crate) struct Model {

@@ -3,7 +3,7 @@
 use quorate_raft::{Append, Entry, Payload};
 use quorate_storage::{Error, RecoveredLog, Wal, WalOptions};
 use quorate_store::files::{Fault, Files as _, MemoryFiles};
-use quorate_types::Rng;
+use quorate_types::{Incarnation, Rng};
 
 use crate::wal::{Model, OPTIONS};
 
@@ -245,7 +245,13 @@ fn forged(sequence: u64, offset: u64) -> [u8; 48] {
 /// leave most of the value as it was. Gives the disk.
 fn recycled_over(value: &[u8], salt: u32) -> MemoryFiles {
     const SIZE: u64 = 16 << 10;
-    let options = WalOptions { segment_bytes: SIZE, spare_segments_max: 1, salt, begun: false };
+    let options = WalOptions {
+        segment_bytes: SIZE,
+        spare_segments_max: 1,
+        salt,
+        begun: false,
+        owner: Incarnation::NONE,
+    };
     let files = MemoryFiles::new();
     let (mut wal, _) = Wal::open(files.clone(), options).expect("an empty disk opens");
     // With its headers and the purge it fills segment 2 to the last sector.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! superblock   "QUORATES", format (u32), sequence (u64), length (u16), a pointer to the root,
-//!              zeroes, XXH3 of all that (u64); one page, little endian
+//!              zeroes, the owner (16 bytes), XXH3 of all that (u64); one page, little endian
 //! root         for each run: its table, and its parts; the same for each retained checkpoint
 //! part         for some segments: their description and pieces
 //! ```
@@ -14,6 +14,7 @@
 use core::ops::Bound;
 use std::{
     collections::BTreeMap,
+    io,
     sync::{Arc, Weak},
 };
 
@@ -26,13 +27,15 @@ use super::{
     segment::{Context, Description, Segment},
     space::{DATA_START, Extent, LIST_SEARCH_MAX, PAGE, Piece, Result, Space, correct_bit},
 };
-use crate::StoreError;
-use quorate_types::plant;
+use crate::{StoreError, files::File};
+use quorate_types::{Incarnation, plant};
 
 const MAGIC: &[u8] = b"QUORATES";
 const FORMAT: u32 = 2;
 /// The bytes of a superblock before its checksum.
 const BODY_BYTES: usize = PAGE as usize - 8;
+/// The offset of the owner in a superblock.
+const OWNER_OFFSET: usize = BODY_BYTES - 16;
 
 #[derive(Clone, PartialEq, Message)]
 struct Pointer {
@@ -221,9 +224,9 @@ impl Manifest {
         };
         // After kill -9 or a failed sync, what was read may not be durable. Both copies must be, before
         // the space of the checkpoint before is reused. A good copy is overwritten last.
-        let newest = manifest.superblock();
+        let newest = manifest.superblock(context);
         let second_is_valid = decode_superblock(space, &pages[1])?.is_some();
-        let second_first = pages[0] == newest && (pages[1] == newest || !second_is_valid);
+        let second_first = !second_is_valid || (pages[0] == newest && pages[1] == newest);
         write_superblocks(space, &newest, if second_first { &[PAGE, 0] } else { &[0, PAGE] })?;
         Ok(manifest)
     }
@@ -259,9 +262,9 @@ impl Manifest {
         Ok(Some(Self { sequence, tables, retained, root: Some(root), ..loader.manifest }))
     }
 
-    fn superblock(&self) -> Vec<u8> {
+    fn superblock(&self, context: &Context) -> Vec<u8> {
         let root = self.root.as_ref().expect("it is stored").pointer();
-        encode_superblock(self.sequence, &root)
+        encode_superblock(self.sequence, &root, context.options.owner)
     }
 
     /// All space that it keeps, except for the segments of retained checkpoints.
@@ -282,7 +285,7 @@ impl Manifest {
     /// the flaws of the lists.
     pub(super) fn verify(&mut self, context: &Context) -> Result<()> {
         let space = &context.space;
-        let page = self.superblock();
+        let page = self.superblock(context);
         for offset in [0, PAGE] {
             if space.read_page(offset)? != page {
                 write_superblocks(space, &page, &[offset])?;
@@ -322,7 +325,7 @@ impl Manifest {
             plant!(CheckpointBeforeSync => return Ok(()));
             file.sync_data()
         })?;
-        write_superblocks(space, &next.superblock(), &[0, PAGE])?;
+        write_superblocks(space, &next.superblock(context), &[0, PAGE])?;
         context.report_rewritten(core::mem::replace(self, next).flaws);
         Ok(())
     }
@@ -391,25 +394,49 @@ fn write_superblocks(space: &Space, page: &[u8], offsets: &[u64]) -> Result<()> 
     })
 }
 
-fn encode_superblock(sequence: u64, root: &Pointer) -> Vec<u8> {
+fn encode_superblock(sequence: u64, root: &Pointer, owner: Incarnation) -> Vec<u8> {
     let mut page = MAGIC.to_vec();
     page.put_u32_le(FORMAT);
     page.put_u64_le(sequence);
     page.put_u16_le(root.encoded_len() as u16);
     page.extend(root.encode_to_vec());
-    assert!(page.len() <= BODY_BYTES, "an extent has few pieces");
-    page.resize(BODY_BYTES, 0);
+    assert!(page.len() <= OWNER_OFFSET, "an extent has few pieces");
+    page.resize(OWNER_OFFSET, 0);
+    page.extend(owner.to_bytes());
     page.put_u64_le(xxh3_64(&page));
     page
 }
 
+/// The fields of a superblock after its magic; `None` if the page is damaged.
+fn verified_fields(page: &[u8]) -> Option<&[u8]> {
+    let (body, mut checksum) = page.split_at(BODY_BYTES);
+    if xxh3_64(body) == checksum.get_u64_le() { body.strip_prefix(MAGIC) } else { None }
+}
+
+/// The owner that an engine's file names; `None` if both superblocks are damaged or were never written.
+/// It only reads.
+///
+/// # Errors
+/// If no superblock is valid, and the disk fails to read one.
+pub fn owner_of(file: &dyn File) -> io::Result<Option<Incarnation>> {
+    let mut failure = None;
+    let mut page = vec![0; PAGE as usize];
+    for offset in [0, PAGE] {
+        match file.read_at(&mut page, offset) {
+            Ok(()) if verified_fields(&page).is_some() => {
+                let owner = page[OWNER_OFFSET..BODY_BYTES].try_into().expect("16 bytes");
+                return Ok(Some(Incarnation::from_bytes(owner)));
+            }
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => failure = Some(error),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    failure.map_or(Ok(None), Err)
+}
+
 /// The sequence and the root; `None` if the page is damaged.
 fn decode_superblock(space: &Space, page: &[u8]) -> Result<Option<(u64, Pointer)>> {
-    let (body, mut checksum) = page.split_at(BODY_BYTES);
-    if xxh3_64(body) != checksum.get_u64_le() {
-        return Ok(None);
-    }
-    let Some(mut fields) = body.strip_prefix(MAGIC) else { return Ok(None) };
+    let Some(mut fields) = verified_fields(page) else { return Ok(None) };
     let format = fields.get_u32_le();
     let sequence = fields.get_u64_le();
     let len = fields.get_u16_le();

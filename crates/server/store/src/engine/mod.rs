@@ -32,5 +32,6 @@ mod writer;
 
 pub use budget::limit_memory;
 pub use checkpoint::read_only;
+pub use manifest::owner_of;
 pub use options::EngineOptions;
 pub use store::Engine;

@@ -1,6 +1,7 @@
-//! The sizes that the engine works with.
+//! The sizes that the engine works with, and the owner that it names in its file.
 
 use super::budget::{Budget, PROCESS};
+use quorate_types::Incarnation;
 
 /// The sizes of an [`Engine`](super::Engine). They are not part of the format: any options open any
 /// file.
@@ -19,6 +20,7 @@ pub struct EngineOptions {
     /// The mean number of segments in a part of the manifest.
     pub(super) part: u64,
     pub(super) budget: &'static Budget,
+    pub(super) owner: Incarnation,
 }
 
 impl Default for EngineOptions {
@@ -30,6 +32,7 @@ impl Default for EngineOptions {
             buffer: 32 << 20,
             part: 64,
             budget: &PROCESS,
+            owner: Incarnation::NONE,
         }
     }
 }
@@ -40,6 +43,13 @@ impl EngineOptions {
     #[must_use]
     pub fn tiny() -> Self {
         Self { block: 128, segment: 1 << 10, cache: 8 << 10, part: 8, ..Self::default() }
+    }
+
+    /// The same options for the file of a member. An engine that opens a file makes this its owner, so
+    /// check the [present one](super::owner_of) first.
+    #[must_use]
+    pub const fn owned_by(self, owner: Incarnation) -> Self {
+        Self { owner, ..self }
     }
 
     /// A compressed block of several rows has at most this many bytes when it is decoded.

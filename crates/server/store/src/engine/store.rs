@@ -37,7 +37,7 @@ use crate::{
     Batch, Checkpoint, Damage, Reader, Replacement, Rows, Store, StoreError,
     changes::{Changes, Value},
 };
-use quorate_types::{KeyRange, lock, plant};
+use quorate_types::{Incarnation, KeyRange, lock, plant};
 
 /// The approximate overhead of a row in the write buffer, in bytes.
 const ROW_BYTES: usize = 64;
@@ -171,13 +171,25 @@ impl Engine {
     /// # Errors
     /// As [`Engine::open`].
     pub fn open_path(path: &Path) -> Result<Self> {
+        Self::open_owned(path, Incarnation::NONE)
+    }
+
+    /// Like [`Engine::open_path`], and makes a member [the file's owner](EngineOptions::owned_by).
+    ///
+    /// # Errors
+    /// As [`Engine::open`].
+    pub fn open_owned(path: &Path, owner: Incarnation) -> Result<Self> {
         let failed =
             |error: &dyn fmt::Display| StoreError::Failed(format!("{}: {error}", path.display()));
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| failed(&"the file's name must be UTF-8"))?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let files = DiskFiles::open(directory.unwrap_or(Path::new(".")));
-        Self::open(&files.map_err(|error| failed(&error))?, name, EngineOptions::default())
+        Self::open(
+            &files.map_err(|error| failed(&error))?,
+            name,
+            EngineOptions::default().owned_by(owner),
+        )
     }
 
     fn view(&self) -> Arc<View> {
