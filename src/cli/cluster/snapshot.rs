@@ -11,7 +11,6 @@ use clap::{Args, Subcommand};
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use time::OffsetDateTime;
 
-use super::status::cannot_apply;
 use crate::cli::{
     Error,
     child::Signals,
@@ -335,7 +334,7 @@ async fn download(
 async fn warn_of_stopped_source(context: &Context, index: u64) {
     let status = context.client.cluster().status(StatusRequest::default()).await;
     let nodes = status.unwrap_or_default().nodes;
-    if nodes.iter().any(|node| cannot_apply(node) && node.applied_index == index) {
+    if nodes.iter().any(|node| node.cannot_apply && node.applied_index == index) {
         output::say(&omission(index + 1));
     }
 }

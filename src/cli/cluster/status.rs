@@ -20,7 +20,6 @@ use quorate_proto::{
     },
     discovery::v1::{Instance, ResolveRequest},
 };
-use quorate_state_machine::ApplyFailure;
 use quorate_types::Duration;
 
 /// The refresh interval of `--watch`.
@@ -223,11 +222,6 @@ pub(super) fn grouped(texts: impl Iterator<Item = (u64, String)>) -> impl Iterat
     })
 }
 
-/// Whether a node has stopped at an entry.
-pub(super) fn cannot_apply(node: &NodeStatus) -> bool {
-    node.problem.starts_with(ApplyFailure::PREFIX)
-}
-
 fn table(answer: &StatusResponse, roster: &Roster) -> Table {
     let mut table = Table::new(&[
         "ID", "ROLE", "TERM", "CLIENT", "PEER", "ETCD", "BEHIND", "REVISION", "VERSION",
@@ -294,8 +288,8 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
     };
     let is_unfit = !node.problem.is_empty() && node.catch_up_needs_bytes == 0;
     let (text, paint) = match node.role() {
-        _ if cannot_apply(node) => {
-            (format!("{text}, {}{}", ApplyFailure::PREFIX, node.applied_index + 1), Paint::Bad)
+        _ if node.cannot_apply => {
+            (format!("{text}, cannot apply entry {}", node.applied_index + 1), Paint::Bad)
         }
         Role::Follower | Role::Leader if is_unfit => (format!("{text}, not ready"), Paint::Bad),
         _ => (text.to_owned(), paint),
@@ -397,6 +391,7 @@ mod tests {
             role,
             applied_index,
             problem,
+            cannot_apply: true,
             ..Default::default()
         };
         let answer = StatusResponse { nodes: vec![node], ..Default::default() };

@@ -133,6 +133,9 @@ pub struct NodeStatus {
     /// Whether the cluster deletes nothing by age, because it was restored.
     #[prost(bool, tag = "251")]
     pub restore_holds_retention: bool,
+    /// Whether it has stopped at the entry after `applied_index`; `problem` says why.
+    #[prost(bool, tag = "270")]
+    pub cannot_apply: bool,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";

@@ -8,7 +8,6 @@ use quorate_proto::cluster::v1::{
     Alarm, FailingLink, ListProblemsResponse, NodeStatus, Problem, ProblemCode as Code, Role,
     Severity,
 };
-use quorate_state_machine::ApplyFailure;
 use quorate_types::{Duration, LogTime};
 
 /// The share of the largest replaceable state from which on a disk counts as filling up, in percent.
@@ -122,7 +121,7 @@ fn holds(node: &NodeStatus) -> Option<Problem> {
 }
 
 fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
-    if node.problem.starts_with(ApplyFailure::PREFIX) {
+    if node.cannot_apply {
         return Some(of(node, Code::ApplyFailed, &node.problem));
     }
     // Without a leader no node can serve, and that is reported once.
@@ -341,7 +340,7 @@ mod tests {
         assert_eq!(stalled, "critical no_commits()");
         let deposed = shown(|all| {
             (all[1].term, all[1].problem) = (1, "knows no leader".into());
-            all[2].problem = "cannot apply entry 8".into();
+            all[2].cannot_apply = true;
         });
         assert_eq!(deposed, "critical no_leader(), critical apply_failed(3)");
     }

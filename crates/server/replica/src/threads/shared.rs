@@ -330,9 +330,12 @@ impl NodeShared {
         let certificates = self.directory.certificates.get().into_iter().flatten();
         let expiry = certificates.map(|tls| tls.first_expiry()).min();
         let cannot_commit = matches!(*self.outage.borrow(), Some((Outage::CannotCommit, _)));
+        let cannot_apply = self.apply_failure.load().is_some()
+            || matches!(*self.outage.borrow(), Some((Outage::ApplyFailed(_), _)));
         let holds = *lock(&self.restore_holds);
         NodeStatus {
             cannot_commit,
+            cannot_apply,
             restore_lock_wait: holds.lock_wait().and_then(|wait| wait.try_into().ok()),
             restore_holds_retention: holds.holds_retention(),
             certificate_expiry: expiry.map(|(seconds, _)| {
