@@ -24,7 +24,8 @@ scrape_configs:
         labels:
           cluster: main
 
-    # If permissions are enforced, alerts name consumer groups and namespaces only with a token.
+    # If permissions are enforced, only a token gets the series of consumer groups and namespaces.
+    # The alerts then count only the problems that its user may see.
     # authorization:
     #   credentials_file: /etc/prometheus/quorate.token
 

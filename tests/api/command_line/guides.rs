@@ -81,7 +81,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "docs/operations/kubernetes.md",
         "needs Kubernetes; tests/conformance/operator does the same steps",
     ),
-    ("docs/operations/runbook.md", "needs the faults that its alerts report"),
+    ("docs/operations/runbook.md", "needs the faults that its entries mend"),
     ("docs/operations/page.md", "serves the page; tests/cluster/problems does the same"),
     ("docs/reference/page-api.md", "starts a laboratory"),
     ("docs/operations/security.md", "`permissions.rs` types one section; the rest needs TLS"),

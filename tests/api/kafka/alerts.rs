@@ -1,9 +1,9 @@
 //! The alerts for a cluster with TLS and permissions that is scraped without a token, as the chart's
 //! PodMonitor does. This is here because one of its tenant's groups needs a client of Kafka.
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, time::Duration};
 
-use quorate::{client::Append, testing::Cluster};
+use quorate::{client::Append, pb::lab::v1::NodeFault, testing::Cluster};
 use serde_json::json;
 use tokio::process::Command;
 
@@ -13,21 +13,16 @@ use super::{
 };
 use crate::{eventually, skip::installed, tls::metrics};
 
-const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");
-
 /// The labels that a target of the PodMonitor has.
 const TARGET: &str = r#"job="quorate",cluster="team/shop",instance="shop-0",namespace="team""#;
 
-/// The series with names, and that of the runners of sagas. Each has a substitute without names.
-const SUBSTITUTES: [(&str, &str); 8] = [
-    ("quorate_group_lag", "quorate_groups_"),
-    ("quorate_group_parked", "quorate_groups_parked"),
-    ("quorate_group_missed_total", "quorate_groups_missed"),
-    ("quorate_kafka_group_lag", "quorate_kafka_groups_lag_max"),
-    ("quorate_namespace_usage", "quorate_namespaces_usage_max_ratio"),
-    ("quorate_namespace_quota", "quorate_namespaces_usage_max_ratio"),
-    ("quorate_namespace_rejects_events", "quorate_namespaces_rejecting_events"),
-    ("quorate_saga_stuck", "quorate_problems{code=\"saga_stuck\"}"),
+/// The problems that the test causes.
+const CODES: [&str; 5] = [
+    "group_lagging",
+    "group_missed_events",
+    "group_parked_events",
+    "kafka_group_lagging",
+    "namespace_near_quota",
 ];
 
 /// The values of a scrape, by their names with labels.
@@ -36,34 +31,22 @@ type Scrape = BTreeMap<String, f64>;
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn a_scrape_without_a_token_serves_every_alert_and_names_no_tenant() {
-    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
-    let before = scrape(&cluster).await;
+    let cluster = Cluster::builder(1).kafka().tls().auth().lab().start().await;
     cause_problems(&cluster).await;
-    let after = eventually("the totals to show the problems", async || {
+    // The node waits less long for a commit of Kafka's group once its records are five minutes old.
+    let ahead = NodeFault { clock_offset_ms: 295_000, ..NodeFault::default() };
+    cluster.client().lab().add_node_fault(ahead, Duration::from_secs(600)).await.expect("added");
+    let after = eventually("the scrape to show the problems", async || {
         let after = scrape(&cluster).await;
         let is_complete = after["quorate_namespaces_rejecting_events"] == 1.0
-            && after["quorate_groups_stalled_max_seconds"] > 0.0;
+            && CODES.iter().all(|code| is_listed(&after, code));
         is_complete.then_some(after)
     })
     .await;
     let totals = ["groups_lag_max", "groups_parked", "groups_missed", "kafka_groups_lag_max"];
     assert_eq!(totals.map(|name| after[&format!("quorate_{name}")]), [10_999., 1., 1., 10_998.]);
-
-    for rule in ALERTS.split("- alert: ").skip(1) {
-        let (alert, rule) = rule.split_once('\n').unwrap();
-        let (expression, _) = rule.split_once("labels: {").unwrap();
-        for (name, matchers) in selectors(expression) {
-            match SUBSTITUTES.iter().find(|(named, _)| *named == name) {
-                Some((_, other)) => assert!(expression.contains(other), "{alert} needs a token"),
-                None => assert!(has(&after, name, &matchers), "{alert} lacks {name} {matchers:?}"),
-            }
-        }
-    }
     if installed("promtool") {
-        let groups = ["Lagging", "Stalled", "ParkedEvents", "MissedEvents"];
-        let others = ["KafkaGroupLagging", "NamespaceNearQuota", "NamespaceRejectsEvents"];
-        let groups = groups.map(|name| format!("Group{name}"));
-        assert_fire(&before, &after, &[&groups[..], &others.map(str::to_owned)].concat()).await;
+        assert_fire(&after).await;
     }
 }
 
@@ -95,47 +78,29 @@ async fn scrape(cluster: &Cluster) -> Scrape {
     samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect()
 }
 
-/// The metrics of an expression, each with the labels that it requires to be equal.
-fn selectors(expression: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
-    let starts = expression.match_indices("quorate_").chain(expression.match_indices("process_"));
-    starts.map(|(start, _)| {
-        let rest = &expression[start..];
-        let end = rest.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        let (name, rest) = rest.split_at(end.unwrap_or(rest.len()));
-        let labels = rest.strip_prefix('{').and_then(|rest| rest.split('}').next());
-        let matchers = labels.into_iter().flat_map(|labels| labels.split(", "));
-        (name, matchers.filter(|matcher| !matcher.contains(['~', '!'])).collect())
-    })
+fn is_listed(scrape: &Scrape, code: &str) -> bool {
+    let label = format!("code={code:?}");
+    scrape.iter().any(|(series, count)| series.contains(&label) && *count > 0.0)
 }
 
-fn has(scrape: &Scrape, name: &str, matchers: &[&str]) -> bool {
-    scrape.keys().any(|series| {
-        series.split('{').next() == Some(name)
-            && matchers.iter().all(|matcher| series.contains(matcher))
-    })
-}
-
-/// Replays one scrape and then an hour of another. Of the groups' and namespaces' alerts, exactly these fire.
-async fn assert_fire(before: &Scrape, after: &Scrape, alerts: &[String]) {
-    let inputs = after.iter().filter_map(|(series, value)| {
-        let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
-        let values = format!("{} {value}x65", before.get(series)?);
-        let series = format!("{name}{{{TARGET},{labels}");
-        ALERTS.contains(name).then(|| json!({ "series": series, "values": values }))
+/// Replays ten minutes of a scrape. Of the problems of groups and namespaces, exactly [`CODES`] fire.
+async fn assert_fire(scrape: &Scrape) {
+    let inputs = scrape.iter().filter_map(|(series, value)| {
+        let labels = series.strip_prefix("quorate_problems{")?;
+        let series = format!("quorate_problems{{{TARGET},{labels}");
+        Some(json!({ "series": series, "values": format!("{value}x10") }))
     });
-    let fired =
-        r#"max_over_time(ALERTS{alertstate="firing", alertname=~".*(Group|Namespace).*"}[2h])"#;
-    let expected = alerts.iter().map(|name| {
-        let labels = format!(r#"{{alertname="Quorate{name}", cluster="team/shop"}}"#);
-        json!({ "labels": labels, "value": 1 })
+    let fired = r#"ALERTS{alertstate="firing", code=~".*(group|namespace).*"}"#;
+    let expected = CODES.map(|code| {
+        json!({ "labels": format!(r#"{{code="{code}", cluster="team/shop"}}"#), "value": 1 })
     });
     let cases = json!({
         "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.yml")],
         "evaluation_interval": "1m",
         "tests": [{ "interval": "1m", "input_series": Vec::from_iter(inputs), "promql_expr_test": [{
-            "expr": format!("group by (alertname, cluster) ({fired})"),
-            "eval_time": "65m",
-            "exp_samples": Vec::from_iter(expected),
+            "expr": format!("group by (code, cluster) ({fired})"),
+            "eval_time": "10m",
+            "exp_samples": expected,
         }]}],
     });
     let file = tempfile::NamedTempFile::new().expect("it is created");

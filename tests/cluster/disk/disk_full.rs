@@ -281,7 +281,7 @@ async fn a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordinat
         leader
             .warnings()
             .await
-            .contains("appends are rejected because the disk of node 2")
+            .contains("node 2 has too little disk space for events")
             .then_some(())
     })
     .await;

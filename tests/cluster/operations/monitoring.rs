@@ -2,6 +2,7 @@
 //! real Prometheus that scrapes a real cluster.
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::{self, File},
     net::SocketAddr,
@@ -37,31 +38,34 @@ const CASES: [&str; 2] = [
 const RUNBOOK: &str = include_str!("../../../docs/operations/runbook.md");
 const DASHBOARD: &str = include_str!("../../../docs/operations/grafana-dashboard.json");
 
-/// The one alert that depends on the speed of this machine.
-const SLOW_DISK: &str = "QuorateSlowDisk";
+/// The problems that depend on the speed of this machine.
+const OF_SPEED: &str = "slow_disk|frequent_elections";
 
 #[test]
-fn each_alert_has_a_runbook_entry_and_a_case_in_which_it_fires() {
-    let rules =
-        Vec::from_iter(ALERTS.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')));
-    let entries = RUNBOOK.split("\n### ").skip(1).filter_map(|entry| entry.split_once('\n'));
-    let has_alert = |name: &str| rules.iter().any(|(alert, _)| *alert == name);
-    let entries = Vec::from_iter(entries.filter(|(name, _)| has_alert(name) || !is_problem(name)));
-    assert!(!rules.is_empty());
-    assert_eq!(
-        Vec::from_iter(rules.iter().map(|(name, _)| name)),
-        Vec::from_iter(entries.iter().map(|(name, _)| name))
-    );
-    for ((name, rule), (_, entry)) in rules.into_iter().zip(entries) {
-        let link = format!("runbook_url: docs/operations/runbook.md#{}\n", name.to_lowercase());
-        assert!(rule.contains(&link), "{name} lacks {link}");
-        let severity = if rule.contains("severity: critical") { "(critical" } else { "(warning" };
-        for part in ["**Meaning**", severity, "**Impact.**", "**Action.**"] {
-            assert!(entry.contains(part), "the entry of {name} lacks {part}");
-        }
+fn the_runbook_has_one_entry_for_each_problem_and_each_other_alert_and_each_alert_has_a_case() {
+    let mut links = BTreeSet::from_iter(ProblemCode::all().map(ProblemCode::runbook));
+    for (name, rule) in ALERTS.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')) {
         let firing = format!("{{alertname=\"{name}\",");
         assert!(CASES.iter().any(|cases| cases.contains(&firing)), "{name} fires in no case");
+        if !rule.contains("$labels.code") {
+            assert!(rule.contains(&format!("runbook_url: {}\n", link(name))), "{name}");
+            links.insert(link(name));
+        }
     }
+    for (heading, entry) in
+        RUNBOOK.split("\n### ").skip(1).filter_map(|entry| entry.split_once('\n'))
+    {
+        assert!(links.remove(&link(heading)), "{heading} is neither a problem nor an alert");
+        for part in ["**Meaning**", "**Impact.**", "**Action.**"] {
+            assert!(entry.contains(part), "{heading} lacks {part}");
+        }
+    }
+    assert!(links.is_empty(), "the runbook lacks {links:?}");
+}
+
+/// The link to the runbook's entry with this heading.
+fn link(heading: &str) -> String {
+    format!("docs/operations/runbook.md#{}", heading.to_lowercase())
 }
 
 #[tokio::test]
@@ -130,21 +134,30 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
 
     let groups = prometheus.get("rules").expect("the rules");
     let rules = Vec::from_iter(items(&groups["groups"]).flat_map(|group| items(&group["rules"])));
-    assert_eq!(rules.len(), ALERTS.matches("- alert: ").count());
+    assert_eq!(
+        rules.len(),
+        ALERTS.matches("- alert: ").count() + ALERTS.matches("- record: ").count()
+    );
     for rule in rules {
         let (name, query) = (text(&rule["name"]), text(&rule["query"]));
         for selector in selectors(query) {
             let exists = async || (!prometheus.values(selector).is_empty()).then_some(());
             eventually(&format!("{selector} of {name}"), exists).await;
         }
-        assert!(name == SLOW_DISK || prometheus.values(query).is_empty(), "{name} is pending");
+        let problems =
+            format!("({query}) unless on (code) quorate_problems{{code=~\"{OF_SPEED}\"}}");
+        assert!(
+            rule["type"] == "recording" || prometheus.values(&problems).is_empty(),
+            "{name} is pending"
+        );
     }
 
     for id in cluster.ids() {
         cluster.kill(id).await;
     }
     eventually("QuorateClusterDown, and no other alert", async || {
-        let all = prometheus.values(&format!("ALERTS{{alertname!=\"{SLOW_DISK}\"}}"));
+        // The last node may have listed the loss of the others, which ends before it fires.
+        let all = prometheus.values("ALERTS{alertname!=\"QuorateClusterProblem\"}");
         let down = prometheus.values("ALERTS{alertname=\"QuorateClusterDown\"}");
         (all.len() == 1 && down.len() == 1).then_some(())
     })
@@ -206,11 +219,11 @@ async fn saga_runner(cluster: &Cluster, dir: &Path) -> (Child, String) {
 
 /// Whether the entry with this heading belongs to a problem.
 fn is_problem(heading: &str) -> bool {
-    ProblemCode::all().any(|code| code.runbook().ends_with(&format!("#{}", heading.to_lowercase())))
+    ProblemCode::all().any(|code| code.runbook() == link(heading))
 }
 
-/// Runs each command of the runbook once, as printed. One of them saves a backup. The entries of
-/// problems have their own test, which causes each.
+/// Runs each command of the runbook once, as printed. The entries of problems
+/// have their own test, which causes each.
 async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
     let mut script = vec![
         "quorate events groups create billing --stream orders",
@@ -245,21 +258,16 @@ async fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{out}{err}");
 }
 
-/// The metrics in a query with their labels, except gRPC codes, which have no series until they
-/// occur.
+/// The metrics and recorded series in a query, with their labels.
 fn selectors(query: &str) -> impl Iterator<Item = &str> {
-    let starts = query.match_indices("quorate_").chain(query.match_indices("process_"));
-    starts.map(move |(start, _)| {
-        let rest = &query[start..];
-        let name = rest
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-            .next()
-            .expect("the test can run");
-        let labels = &rest[name.len()..];
-        if labels.starts_with('{') && !labels.starts_with("{code=") {
+    let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || "_:".contains(letter);
+    query.match_indices("quorate_").map(move |(inside, _)| {
+        let rest = &query[query[..inside].trim_end_matches(is_in_name).len()..];
+        let labels = rest.trim_start_matches(is_in_name);
+        if labels.starts_with('{') {
             &rest[..=rest.find('}').expect("the test can run")]
         } else {
-            name
+            &rest[..rest.len() - labels.len()]
         }
     })
 }

@@ -84,6 +84,18 @@ pub(super) async fn a_consumer_parks_events() -> Mended {
     case.goes().await
 }
 
+pub(super) async fn events_are_deleted_before_their_delivery() -> Mended {
+    let mut case = Case::start(1).await;
+    case.run(APPEND).await;
+    case.run("quorate events groups create late --stream orders --from start").await;
+    // The node's first scan takes the counts that it finds as old ones.
+    case.run("quorate status; quorate events delete orders --all").await;
+    case.appears(Code::GroupMissedEvents, "late", FAILS_IF_STRICT).await;
+    case.follow("orders").await;
+    case.choose("groups delete").await;
+    case.goes().await
+}
+
 /// Commits an offset of the topic `orders` for the group `g`, in version 2 of Kafka's OffsetCommit.
 async fn commit_offset(case: &Case, offset: i64) {
     let frame = [

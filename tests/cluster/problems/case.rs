@@ -116,7 +116,7 @@ impl Case {
         self.client_at(id).lab().clear_node_faults(&[]).await.expect("cleared");
     }
 
-    fn client_at(&self, id: u64) -> Client {
+    pub(super) fn client_at(&self, id: u64) -> Client {
         self.cluster.client_at(id).with_timeout(LIMIT)
     }
 

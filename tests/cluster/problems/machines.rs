@@ -16,7 +16,7 @@ use crate::{
         scrub::{EVENTS, alter},
     },
     eventually,
-    failures::failover::same_state,
+    failures::{failover::same_state, stored_log::metric},
     load::{events, request},
 };
 
@@ -79,6 +79,14 @@ pub(super) async fn keys_fill_the_index() -> Mended {
         puts.send(format!("{number:05}{:500}", ""), "v").await.expect("queued");
     }
     puts.finish().await.expect("written");
+    let measured =
+        async || Some(metric(&case.cluster, 1, "index_bytes")).filter(|bytes| *bytes > MIB);
+    eventually("the size of the index", measured).await;
+    let follow_the_index = async |case: &Case| {
+        let bytes = metric(&case.cluster, 1, "index_bytes");
+        case.configure(&format!("index_memory = {}", bytes / 9 * 10));
+    };
+    case.appears_while(Code::IndexNearlyFull, "1", SUCCEEDS, follow_the_index).await;
     case.configure("index_memory = '1MiB'");
     case.appears(Code::IndexFull, "1", FAILS).await;
     case.follow("settings.toml").await;
@@ -138,6 +146,8 @@ pub(super) async fn the_only_copy_rots() -> Mended {
     make_unreadable(&case.cluster, 1, "that rots");
     case.cluster.restart(1).await;
     case.run("quorate cluster scrub || true").await;
+    let read = async |case: &Case| drop(case.client.kv().get("rotten").await);
+    case.appears_while(Code::InternalErrors, "1", FAILS, read).await;
     case.appears(Code::DataLost, "1", FAILS).await;
     case.follow("").await;
     case.set("BACKUP", "last.qrb");

@@ -145,3 +145,21 @@ pub(super) async fn an_archiver_stops() -> Mended {
     case.choose("forget").await;
     case.goes().await
 }
+
+pub(super) async fn an_upgrade_is_not_completed() -> Mended {
+    let (_dir, next) = program_with("QUORATE_TEST_LEVEL=1");
+    let (mut case, _, [id, _]) = three().await;
+    case.cluster.restart_as(id, next, &[]).await;
+    case.appears(Code::MixedVersions, "", SUCCEEDS).await;
+    case.cluster.restart_as(id, PROGRAM, &[]).await;
+    case.goes().await
+}
+
+pub(super) async fn a_successor_never_starts() -> Mended {
+    let mut case = Case::start(1).await;
+    case.run("quorate cluster replace 1 --peer-address 127.0.0.1:1").await;
+    case.appears(Code::ReplacementUnfinished, "1", FAILS).await;
+    case.follow("reserved").await;
+    case.choose("remove").await;
+    case.goes().await
+}

@@ -9,6 +9,7 @@ mod case;
 mod entry;
 mod machines;
 mod members;
+mod trends;
 
 use std::{collections::BTreeSet, env, panic, sync::Mutex, thread};
 
@@ -50,6 +51,8 @@ const WITH_BROWSER: &[Row] = rows! {
 
 /// The slowest rows come first.
 const ROWS: &[Row] = rows! {
+    SlowDisk => trends::all_disks_are_slow;
+    FrequentElections => trends::leaders_keep_freezing;
     ErasureStuck => members::an_erasure_waits_for_a_node;
     NodeDamaged, RowsSaved => machines::a_row_changes_in_memory;
     NoCommits => members::no_follower_gets_entries;
@@ -58,12 +61,12 @@ const ROWS: &[Row] = rows! {
     BranchInDoubt => app::a_client_hangs_after_its_prepare;
     SagaRunnerMissing => app::a_queue_has_no_runner;
     KafkaGroupLagging => app::a_kafka_consumer_stops;
-    IndexFull => machines::keys_fill_the_index;
+    IndexNearlyFull, IndexFull => machines::keys_fill_the_index;
     NodeDown => members::a_node_dies;
     QuorumAtRisk => members::two_voters_tolerate_nothing;
     LinkFailing => members::the_followers_are_separated;
     ApplyFailed => members::an_entry_panics;
-    DataLost, RestoreHold => machines::the_only_copy_rots;
+    InternalErrors, DataLost, RestoreHold => machines::the_only_copy_rots;
     DiskFull => machines::the_disk_is_full;
     DiskRejectsEvents => machines::only_the_reserve_is_left;
     DiskFillingUp => machines::the_disk_is_nearly_full;
@@ -74,6 +77,15 @@ const ROWS: &[Row] = rows! {
     ClockJump => machines::the_clock_jumps_by_a_day;
     CertificateExpiring => machines::a_certificate_has_ten_days_left;
     ArchiveLagging, ArchiveGap => members::an_archiver_stops;
+    ScrubOverdue => trends::scrubs_lack_a_quorum;
+    BackupOverdue => trends::no_backup_is_saved;
+    NodeRestarting => trends::a_node_keeps_crashing;
+    RepeatedRepairs => trends::a_disk_has_needed_three_repairs;
+    Overloaded => trends::watches_exceed_the_limit;
+    IssuerFailing => trends::an_issuer_is_unreachable;
+    MixedVersions => members::an_upgrade_is_not_completed;
+    ReplacementUnfinished => members::a_successor_never_starts;
+    GroupMissedEvents => app::events_are_deleted_before_their_delivery;
     ServiceWithoutInstances => app::services_lose_their_instances;
     QueryPaused => app::a_query_is_paused;
     NamespaceNearQuota => app::a_namespace_has_many_keys;

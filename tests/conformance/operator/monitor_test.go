@@ -156,22 +156,18 @@ func monitor(t *testing.T, c qc) {
 	const ours = `job="quorate", cluster="team/shop"`
 	size := c.resource(t).Spec.Size
 	expect(size, `up{`+ours+`, instance=~"shop-[0-9]"} == 1`)
-	for _, alert := range []string{"QuorateGroupStalled", "QuorateNamespaceNearQuota"} {
-		expect(1, fmt.Sprintf(`ALERTS{%s, alertname=%q}`, ours, alert))
+	for _, code := range []string{"group_lagging", "namespace_near_quota"} {
+		expect(1, fmt.Sprintf(`ALERTS{%s, code=%q}`, ours, code))
 	}
 	expect(size, `quorate_tls_expiry_timestamp_seconds{listener="peer", file="certificate"} > time()`)
 	expect(0, `{group=~".+"} or {exported_namespace=~".+"}`)
 
-	// The rules need these only if the scrape has names, or a runner of sagas is scraped.
-	optional := regexp.MustCompile(`^quorate_(group|kafka_group|namespace|saga)_`)
-	for _, name := range regexp.MustCompile(`\b(quorate|process)_\w+`).FindAllString(string(specs["PrometheusRule"]), -1) {
-		if !optional.MatchString(name) {
-			expect(1, fmt.Sprintf(`count(%s{%s})`, name, ours))
-		}
+	for _, name := range regexp.MustCompile(`\bquorate_\w+`).FindAllString(string(specs["PrometheusRule"]), -1) {
+		expect(1, fmt.Sprintf(`count(%s{%s})`, name, ours))
 	}
 }
 
-// requireBackupIsReported checks that a node has the time from which QuorateBackupOverdue counts.
+// requireBackupIsReported checks that a node has the time from which the problem backup_overdue counts.
 func requireBackupIsReported(t *testing.T, c qc) {
 	var pages []byte
 	for _, pod := range c.pods(t) {

@@ -136,6 +136,15 @@ pub struct NodeStatus {
     /// Whether it has stopped at the entry after `applied_index`; `problem` says why.
     #[prost(bool, tag = "270")]
     pub cannot_apply: bool,
+    /// The problems that it has found in its own metrics, without their times.
+    #[prost(message, repeated, tag = "271")]
+    pub own_problems: ::prost::alloc::vec::Vec<Problem>,
+    /// The elections that this process has started, except for transfers.
+    #[prost(uint64, tag = "272")]
+    pub unplanned_elections: u64,
+    /// When a member last sent a complete backup, as far as this node has heard; unset if it knows of none.
+    #[prost(message, optional, tag = "273")]
+    pub backup_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -1866,7 +1875,7 @@ pub enum ProblemCode {
     NodeDown = 4,
     /// A member answers, but is behind or cannot serve or vote.
     NodeNotReady = 5,
-    /// A member's state differs or is damaged. A notice while a repair needs no operator.
+    /// A member's state differs or is damaged. A notice in the first 30 minutes of a repair.
     NodeDamaged = 6,
     /// A member was outvoted, and has saved the rows that differed.
     RowsSaved = 7,
@@ -1876,9 +1885,9 @@ pub enum ProblemCode {
     LinkFailing = 9,
     /// One more failure stops a cluster of several voters.
     QuorumAtRisk = 10,
-    /// A member has too little disk space.
+    /// A member has too little disk space. Critical if no quorum of voters has space.
     DiskFull = 11,
-    /// Appends are rejected because a member's disk is nearly full.
+    /// A member's disk has no space for events. Critical if no quorum of voters has any.
     DiskRejectsEvents = 12,
     /// A member's disk will soon be full, or too small for a successor to receive the state.
     DiskFillingUp = 13,
@@ -1900,6 +1909,30 @@ pub enum ProblemCode {
     ArchiveGap = 31,
     /// A restored cluster deletes nothing by age. A notice if it only grants no locks yet.
     RestoreHold = 35,
+    /// A member's syncs take more than half a second.
+    SlowDisk = 40,
+    /// There were more than 5 unplanned elections in 15 minutes.
+    FrequentElections = 41,
+    /// A member has restarted more than three times in 30 minutes.
+    NodeRestarting = 42,
+    /// A member rejects calls because of overload. A warning after 10 minutes.
+    Overloaded = 43,
+    /// A member fails calls with internal errors. A warning after 5 minutes.
+    InternalErrors = 44,
+    /// A member's index of keys has over 80 % of its limit. A warning after 15 minutes.
+    IndexNearlyFull = 45,
+    /// A member has needed three repairs within 7 days.
+    RepeatedRepairs = 46,
+    /// No scrub has compared a member's state for three intervals. A warning after an hour.
+    ScrubOverdue = 47,
+    /// No member has sent a backup for `--backup-max-age`.
+    BackupOverdue = 48,
+    /// The keys of an issuer of JWTs cannot be fetched. A warning after 10 minutes.
+    IssuerFailing = 49,
+    /// The members run different versions. A warning after 6 hours.
+    MixedVersions = 50,
+    /// A member's successor has not started. A notice while it catches up.
+    ReplacementUnfinished = 51,
     /// A service has no usable instance.
     ServiceWithoutInstances = 101,
     /// A consumer group is far behind.
@@ -1928,6 +1961,8 @@ pub enum ProblemCode {
     ShardUnserved = 113,
     /// A member of a shard set cannot load shards.
     ShardLoadFailing = 114,
+    /// In the last hour, events were removed before a consumer group had settled them.
+    GroupMissedEvents = 115,
 }
 impl ProblemCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1959,6 +1994,18 @@ impl ProblemCode {
             Self::ArchiveLagging => "PROBLEM_CODE_ARCHIVE_LAGGING",
             Self::ArchiveGap => "PROBLEM_CODE_ARCHIVE_GAP",
             Self::RestoreHold => "PROBLEM_CODE_RESTORE_HOLD",
+            Self::SlowDisk => "PROBLEM_CODE_SLOW_DISK",
+            Self::FrequentElections => "PROBLEM_CODE_FREQUENT_ELECTIONS",
+            Self::NodeRestarting => "PROBLEM_CODE_NODE_RESTARTING",
+            Self::Overloaded => "PROBLEM_CODE_OVERLOADED",
+            Self::InternalErrors => "PROBLEM_CODE_INTERNAL_ERRORS",
+            Self::IndexNearlyFull => "PROBLEM_CODE_INDEX_NEARLY_FULL",
+            Self::RepeatedRepairs => "PROBLEM_CODE_REPEATED_REPAIRS",
+            Self::ScrubOverdue => "PROBLEM_CODE_SCRUB_OVERDUE",
+            Self::BackupOverdue => "PROBLEM_CODE_BACKUP_OVERDUE",
+            Self::IssuerFailing => "PROBLEM_CODE_ISSUER_FAILING",
+            Self::MixedVersions => "PROBLEM_CODE_MIXED_VERSIONS",
+            Self::ReplacementUnfinished => "PROBLEM_CODE_REPLACEMENT_UNFINISHED",
             Self::ServiceWithoutInstances => "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES",
             Self::GroupLagging => "PROBLEM_CODE_GROUP_LAGGING",
             Self::KafkaGroupLagging => "PROBLEM_CODE_KAFKA_GROUP_LAGGING",
@@ -1973,6 +2020,7 @@ impl ProblemCode {
             Self::BranchInDoubt => "PROBLEM_CODE_BRANCH_IN_DOUBT",
             Self::ShardUnserved => "PROBLEM_CODE_SHARD_UNSERVED",
             Self::ShardLoadFailing => "PROBLEM_CODE_SHARD_LOAD_FAILING",
+            Self::GroupMissedEvents => "PROBLEM_CODE_GROUP_MISSED_EVENTS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2001,6 +2049,18 @@ impl ProblemCode {
             "PROBLEM_CODE_ARCHIVE_LAGGING" => Some(Self::ArchiveLagging),
             "PROBLEM_CODE_ARCHIVE_GAP" => Some(Self::ArchiveGap),
             "PROBLEM_CODE_RESTORE_HOLD" => Some(Self::RestoreHold),
+            "PROBLEM_CODE_SLOW_DISK" => Some(Self::SlowDisk),
+            "PROBLEM_CODE_FREQUENT_ELECTIONS" => Some(Self::FrequentElections),
+            "PROBLEM_CODE_NODE_RESTARTING" => Some(Self::NodeRestarting),
+            "PROBLEM_CODE_OVERLOADED" => Some(Self::Overloaded),
+            "PROBLEM_CODE_INTERNAL_ERRORS" => Some(Self::InternalErrors),
+            "PROBLEM_CODE_INDEX_NEARLY_FULL" => Some(Self::IndexNearlyFull),
+            "PROBLEM_CODE_REPEATED_REPAIRS" => Some(Self::RepeatedRepairs),
+            "PROBLEM_CODE_SCRUB_OVERDUE" => Some(Self::ScrubOverdue),
+            "PROBLEM_CODE_BACKUP_OVERDUE" => Some(Self::BackupOverdue),
+            "PROBLEM_CODE_ISSUER_FAILING" => Some(Self::IssuerFailing),
+            "PROBLEM_CODE_MIXED_VERSIONS" => Some(Self::MixedVersions),
+            "PROBLEM_CODE_REPLACEMENT_UNFINISHED" => Some(Self::ReplacementUnfinished),
             "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES" => {
                 Some(Self::ServiceWithoutInstances)
             }
@@ -2017,6 +2077,7 @@ impl ProblemCode {
             "PROBLEM_CODE_BRANCH_IN_DOUBT" => Some(Self::BranchInDoubt),
             "PROBLEM_CODE_SHARD_UNSERVED" => Some(Self::ShardUnserved),
             "PROBLEM_CODE_SHARD_LOAD_FAILING" => Some(Self::ShardLoadFailing),
+            "PROBLEM_CODE_GROUP_MISSED_EVENTS" => Some(Self::GroupMissedEvents),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! The table of problems: the stable name, the usual severity and the kind of object of each code.
 //!
-//! A code's entry in the runbook has the name of its alert: `node_down` is at `QuorateNodeDown`.
+//! A code's entry in the runbook is named after it: `node_down` is at `QuorateNodeDown`.
 
 use crate::cluster::v1::{Problem, ProblemCode, ProblemScope, Severity, Unchecked};
 
@@ -18,8 +18,8 @@ const TABLE: &[(ProblemCode, &str, Severity, &str)] = &[
     (ProblemCode::DataLost, "data_lost", Severity::Critical, "node"),
     (ProblemCode::LinkFailing, "link_failing", Severity::Warning, "link"),
     (ProblemCode::QuorumAtRisk, "quorum_at_risk", Severity::Notice, "cluster"),
-    (ProblemCode::DiskFull, "disk_full", Severity::Critical, "node"),
-    (ProblemCode::DiskRejectsEvents, "disk_rejects_events", Severity::Critical, "node"),
+    (ProblemCode::DiskFull, "disk_full", Severity::Warning, "node"),
+    (ProblemCode::DiskRejectsEvents, "disk_rejects_events", Severity::Warning, "node"),
     (ProblemCode::DiskFillingUp, "disk_filling_up", Severity::Notice, "node"),
     (ProblemCode::IndexFull, "index_full", Severity::Critical, "node"),
     (ProblemCode::CannotStore, "cannot_store", Severity::Critical, "node"),
@@ -30,6 +30,18 @@ const TABLE: &[(ProblemCode, &str, Severity, &str)] = &[
     (ProblemCode::ArchiveLagging, "archive_lagging", Severity::Warning, "archive"),
     (ProblemCode::ArchiveGap, "archive_gap", Severity::Warning, "archive"),
     (ProblemCode::RestoreHold, "restore_hold", Severity::Warning, "cluster"),
+    (ProblemCode::SlowDisk, "slow_disk", Severity::Warning, "node"),
+    (ProblemCode::FrequentElections, "frequent_elections", Severity::Warning, "cluster"),
+    (ProblemCode::NodeRestarting, "node_restarting", Severity::Warning, "node"),
+    (ProblemCode::Overloaded, "overloaded", Severity::Notice, "node"),
+    (ProblemCode::InternalErrors, "internal_errors", Severity::Notice, "node"),
+    (ProblemCode::IndexNearlyFull, "index_nearly_full", Severity::Notice, "node"),
+    (ProblemCode::RepeatedRepairs, "repeated_repairs", Severity::Warning, "node"),
+    (ProblemCode::ScrubOverdue, "scrub_overdue", Severity::Notice, "node"),
+    (ProblemCode::BackupOverdue, "backup_overdue", Severity::Warning, "cluster"),
+    (ProblemCode::IssuerFailing, "issuer_failing", Severity::Notice, "cluster"),
+    (ProblemCode::MixedVersions, "mixed_versions", Severity::Notice, "cluster"),
+    (ProblemCode::ReplacementUnfinished, "replacement_unfinished", Severity::Warning, "node"),
     (
         ProblemCode::ServiceWithoutInstances,
         "service_without_instances",
@@ -49,6 +61,7 @@ const TABLE: &[(ProblemCode, &str, Severity, &str)] = &[
     (ProblemCode::BranchInDoubt, "branch_in_doubt", Severity::Critical, "resource"),
     (ProblemCode::ShardUnserved, "shard_unserved", Severity::Critical, "shard_set"),
     (ProblemCode::ShardLoadFailing, "shard_load_failing", Severity::Warning, "shard_member"),
+    (ProblemCode::GroupMissedEvents, "group_missed_events", Severity::Warning, "group"),
 ];
 
 impl ProblemCode {

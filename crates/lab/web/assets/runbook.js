@@ -61,7 +61,7 @@ export async function entry(anchor, variables) {
   const sections = (await load()).split(/^#{2,3} /m);
   const section = sections.find((one) => one.slice(0, one.indexOf('\n')).toLowerCase() === anchor);
   if (!section) throw new Error('The runbook of this version has no such entry.');
-  // The severity and the delay after "Meaning" are those of the alert.
+  // The page shows the code and the actual severity itself.
   const body = section.slice(section.indexOf('\n')).replace(/\*\*Meaning\*\* \([^)]*\)\./, '**Meaning.**');
   const parts = body.split(/^ *```/m);
   return parts.map((part, at) => {

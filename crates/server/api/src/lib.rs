@@ -61,6 +61,7 @@ pub use limits::{
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
+pub use problems::MonitorOptions;
 pub use read::{
     Read,
     large::{Part, Parts, Ranges, RangesResponse},

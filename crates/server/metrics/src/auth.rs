@@ -11,8 +11,6 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use quorate_types::Duration;
-
 /// Why calls are denied.
 const REASONS: [&str; 5] = ["unauthenticated", "unchecked", "permission", "quota", "rate"];
 
@@ -85,8 +83,6 @@ pub struct GroupCounts {
 pub struct ApplicationTotals {
     /// The highest lag of a consumer group, in events.
     pub lag_max: u64,
-    /// The longest time for which a consumer group has had a lag that did not fall.
-    pub stalled_max: Duration,
     /// The parked events of all consumer groups.
     pub parked: u64,
     /// The events that the existing consumer groups have missed.
@@ -123,10 +119,6 @@ impl ApplicationTotals {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
             registry.register(name, help, gauge);
         }
-        let stalled = Gauge::<f64, AtomicU64>::default();
-        stalled.set(self.stalled_max.as_secs_f64());
-        let help = "Longest time for which the lag of a consumer group has not fallen";
-        registry.register("groups_stalled_max_seconds", help, stalled);
         let ratios = Family::<Labels, Gauge<f64, AtomicU64>>::default();
         for (resource, ratio) in &self.quota_ratios {
             ratios.get_or_create(&vec![("resource", (*resource).to_owned())]).set(*ratio);

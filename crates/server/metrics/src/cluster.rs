@@ -17,6 +17,7 @@ pub(super) struct Cluster {
     pub(super) state_bytes: Gauge,
     pub(super) replaceable_bytes: Gauge,
     pub(super) backup: Gauge,
+    pub(super) recent_restarts: Gauge,
     pub(super) archive_lag: Gauge,
 }
 
@@ -28,6 +29,11 @@ impl Cluster {
         drop(self.members.get_or_create(&[("state", "voter")]));
         registry.register("cluster_members", "Members of the cluster", self.members.clone());
         for (name, help, gauge) in [
+            (
+                "restarts_recent",
+                "Restarts of this node in the last 30 minutes",
+                &self.recent_restarts,
+            ),
             ("kv_keys", "Keys in the cluster", &self.keys),
             ("sessions_open", "Sessions and leases in the cluster", &self.sessions),
             ("locks_held", "Grants of locks and elections in the cluster", &self.locks),

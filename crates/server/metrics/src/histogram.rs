@@ -121,6 +121,14 @@ impl Histogram {
         self.core.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
+    /// The number of durations above this one, which must be a bound.
+    pub(crate) fn count_above(&self, span: Duration) -> u64 {
+        let core = &*self.core;
+        let first =
+            core.bounds.limits.partition_point(|limit| u128::from(*limit) <= span.as_nanos());
+        core.buckets[first..].iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
+    }
+
     /// Writes the histogram as one row of a family.
     pub(crate) fn encode_row(
         &self,
@@ -174,6 +182,7 @@ mod tests {
         histogram.observe_time(Duration::from_micros(10), 1);
         histogram.observe_time(Duration::from_micros(11), 3);
         histogram.observe_time(Duration::from_secs(3_600), 1);
+        assert_eq!(histogram.count_above(Duration::from_micros(10)), 4);
         let text = text(&histogram);
         for line in [
             "it_bucket{le=\"0.00001\"} 1",

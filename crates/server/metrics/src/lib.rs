@@ -32,6 +32,7 @@ pub use methods::MethodMetrics;
 pub use metrics::{
     CONTENT_TYPE, Metrics, Queue,
     etcd::{EtcdMethod, EtcdReading},
+    reading::{Reading, SLOW_SYNC},
 };
 pub use overload::OverloadReading;
 pub use readers::{Reader, ReaderKind};

@@ -38,6 +38,10 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
+/// The numbers of the codes that are the node's fault.
+const INTERNAL: usize = 13;
+const DATA_LOSS: usize = 15;
+
 /// The counters of a method. Clones share their values.
 #[derive(Clone)]
 pub struct MethodMetrics {
@@ -134,6 +138,12 @@ impl Methods {
         let fresh = MethodMetrics::new(service, method);
         all.push(fresh.clone());
         fresh
+    }
+
+    /// The requests of all methods that ended with `INTERNAL` or `DATA_LOSS`.
+    pub(crate) fn internal_errors(&self) -> u64 {
+        let all = lock(&self.0);
+        all.iter().map(MethodMetrics::ended).map(|ended| ended[INTERNAL] + ended[DATA_LOSS]).sum()
     }
 
     fn all(&self) -> Vec<MethodMetrics> {

@@ -6,6 +6,7 @@
 //! docs/reference/metrics.md documents all metrics; a test compares it with the exported ones.
 
 pub(crate) mod etcd;
+pub(crate) mod reading;
 
 use std::{fmt, sync::Arc};
 
@@ -109,6 +110,7 @@ pub(super) struct Histograms {
     pub(super) fsync: Histogram,
     pub(super) fsync_entries: Histogram,
     pub(super) fsync_bytes: Histogram,
+    pub(super) probe: Histogram,
     pub(super) apply_entries: Histogram,
     pub(super) turn_events: Histogram,
 }
@@ -121,6 +123,7 @@ impl Default for Histograms {
             fsync: Histogram::new(&TIMES),
             fsync_entries: Histogram::new(&COUNTS),
             fsync_bytes: Histogram::new(&SIZES),
+            probe: Histogram::new(&TIMES),
             apply_entries: Histogram::new(&COUNTS),
             turn_events: Histogram::new(&COUNTS),
         }
@@ -135,6 +138,8 @@ impl Histograms {
         registry.register_with_unit("read_stage", help, Unit::Seconds, self.reads.clone());
         let help = "Duration of a write and fsync of the log";
         registry.register_with_unit("wal_fsync", help, Unit::Seconds, self.fsync.clone());
+        let help = "Duration of a probe of the data directory that writes and syncs";
+        registry.register_with_unit("disk_probe", help, Unit::Seconds, self.probe.clone());
         for (name, help, sizes) in [
             ("wal_fsync_batch_entries", "Entries made durable by one fsync", &self.fsync_entries),
             ("wal_fsync_batch_bytes", "Bytes made durable by one fsync", &self.fsync_bytes),

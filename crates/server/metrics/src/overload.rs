@@ -50,6 +50,17 @@ pub struct OverloadReading {
 }
 
 impl Overload {
+    /// The rejected calls of all classes and reasons.
+    pub(super) fn refusals(&self) -> u64 {
+        let mut count = 0;
+        for class in CLASSES {
+            for reason in REASONS {
+                count += self.refused.get_or_create(&RefusalLabel { class, reason }).get();
+            }
+        }
+        count
+    }
+
     /// Registers the metrics, with all rows of the counter at zero.
     pub(super) fn register(&self, registry: &mut Registry) {
         for class in CLASSES {

@@ -40,6 +40,11 @@ impl Metrics {
         self.inner.outputs.cannot_store.set(fails.into());
     }
 
+    /// Records a probe of the data directory that has written and synced.
+    pub fn observe_disk_probe(&self, span: Duration) {
+        self.inner.histograms.probe.observe_time(span, 1);
+    }
+
     /// Sets how many log lines this process has dropped.
     pub fn set_log_lines_dropped(&self, total: u64) {
         self.inner
@@ -318,6 +323,11 @@ impl Metrics {
     /// Sets how many repairs this disk has needed recently.
     pub fn set_recent_repairs(&self, count: usize) {
         self.inner.repairs.recent.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    /// Sets how often this node has restarted recently.
+    pub fn set_recent_restarts(&self, count: usize) {
+        self.inner.cluster.recent_restarts.set(clamp(count as u64));
     }
 
     /// Sets whether a repair is in progress.

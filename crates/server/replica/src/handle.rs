@@ -22,7 +22,7 @@ use crate::{
     calls::{CallKind, Reply, confirm::ReadRequest, grant::Grant, pending::CallResult},
     handle::open_call::{OpenCall, refused, stopping, within},
     replica::Event,
-    threads::shared::NodeShared,
+    threads::shared::{MonitorReport, NodeShared},
 };
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
@@ -294,6 +294,11 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.shared.node_status()
+    }
+
+    /// Replaces the part of the status that follows from this node's metrics.
+    pub fn set_monitor_report(&self, report: MonitorReport) {
+        self.shared.monitor_report.store(Arc::new(report));
     }
 
     /// The leader that this node knows. Cheaper than [`Handle::status`].

@@ -45,5 +45,6 @@ pub use outages::{Needs, Outages};
 pub use read_error::{awaits_repair, to_refusal};
 pub use scrub::ScrubPeers;
 pub use start::{NodeOptions, Running, start};
+pub use threads::shared::MonitorReport;
 pub use transport::{SnapshotChunks, SnapshotOffer, SnapshotSource, Transport};
 pub use tuning::Tuning;

@@ -18,7 +18,7 @@ use crate::{
     queries::PersistentQueries,
     registration::{ETCD_URL_KEY, Registration},
 };
-use quorate_api::{Api, ApiOptions, Drain};
+use quorate_api::{Api, ApiOptions, Drain, MonitorOptions};
 use quorate_api::{joining::once_caught_up, sql::Pool};
 use quorate_grpc::Frontend;
 use quorate_listener::{Listener, ListenerOptions, Reporters, Spans};
@@ -239,7 +239,11 @@ impl Server {
         );
         let keys = Arc::clone(&server.api).refresh_keys(Arc::new(config.key_fetcher));
         server.leaving.spawn("keys of issuers", keys);
-        server.tasks.spawn("survey", Arc::clone(&server.api).survey_members());
+        let monitor = MonitorOptions {
+            scrub_interval: config.given.scrub_interval,
+            backup_max_age: config.given.backup_max_age,
+        };
+        server.tasks.spawn("survey", Arc::clone(&server.api).survey_members(monitor));
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }

@@ -12,6 +12,7 @@ mod draft;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod history;
 mod identity;
 mod inspect;
 mod joined;
@@ -20,7 +21,6 @@ mod peer_addresses;
 mod probe;
 mod received;
 mod repair;
-mod repairs;
 pub mod saved_rows;
 mod sealed;
 mod space;
@@ -32,11 +32,11 @@ pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, with_advice};
 pub use disks::Disks;
 pub use draft::record_draft;
 pub use error::{Error, LOST_MEMBER, lost_member};
+pub use history::{recent_repairs, recent_restarts, record_repair, record_start};
 pub use identity::Identity;
 pub use inspect::check_owner;
 pub use known_members::KnownMembers;
 pub use probe::{StorageProbe, StorageProblem};
-pub use repairs::{recent_repairs, record_repair};
 pub use space::{disk_bytes, free_bytes};
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::KILL_AT;

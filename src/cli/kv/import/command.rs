@@ -93,7 +93,8 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
 
 /// Refuses an import from this cluster itself, of no keys, or onto a full disk.
 async fn check_clusters(context: &Context, head: Head) -> Result<(), Error> {
-    let own = context.client.cluster().status(cluster::StatusRequest::default()).await?;
+    let list = context.client.cluster().problems(cluster::ListProblemsRequest {}).await?;
+    let own = list.status.unwrap_or_default();
     // Through etcd's API, this cluster reports the lower half of its UUID as its id.
     if Uuid::try_parse(&own.cluster_id).is_ok_and(|id| id.as_u64_pair().1 == head.cluster_id) {
         return Err(Error::Usage("--from-etcd names this cluster; nothing was changed".to_owned()));
@@ -106,11 +107,13 @@ async fn check_clusters(context: &Context, head: Head) -> Result<(), Error> {
         return Err(error.with_status(Code::NotFound));
     }
     // On a full disk, `--replace` would delete the keys, and then fail to write the new ones.
-    if let Some(node) =
-        own.nodes.iter().find(|node| node.alarms.contains(&cluster::Alarm::NoSpace.into()))
-    {
-        let what = format!("the disk of node {} is nearly full", node.node_id);
-        let error = Error::with_hint(what, "nothing was changed; free disk space first");
+    let stops_writes = |problem: &&cluster::Problem| {
+        problem.code() == cluster::ProblemCode::DiskFull
+            && problem.severity() == cluster::Severity::Critical
+    };
+    if let Some(problem) = list.problems.iter().find(stops_writes) {
+        let error =
+            Error::with_hint(problem.summary.clone(), "nothing was changed; free disk space first");
         return Err(error.with_status(Code::ResourceExhausted));
     }
     Ok(())

@@ -8,16 +8,18 @@ use super::cluster::hide_names;
 use crate::{
     call::Call,
     node::Api,
-    problems::{Found, Survey, archive_problems, cluster_problems, sort},
+    problems::{
+        Found, Monitor, MonitorOptions, Observation, Survey, archive_problems, cluster_problems,
+        sort,
+    },
 };
 use quorate_proto::{
-    cluster::v1::{
-        ListProblemsRequest, ListProblemsResponse, MemberState, NodeStatus, ProblemScope, Unchecked,
-    },
+    cluster::v1::{ListProblemsRequest, ListProblemsResponse, NodeStatus, ProblemScope, Unchecked},
     command::v1::Refusal,
 };
+use quorate_runtime::Clock;
 use quorate_state_machine::Rights;
-use quorate_types::{Duration, LogIndex, LogTime};
+use quorate_types::{Duration, LogIndex};
 
 /// An older survey does not count as a check.
 const SURVEY_AGE_MAX: Duration = Duration::from_secs(10);
@@ -62,8 +64,10 @@ impl Api {
         Arc::clone(&self.problems).run()
     }
 
-    /// Surveys the members for the problems of the cluster. Never returns.
-    pub async fn survey_members(self: Arc<Self>) {
+    /// Surveys the members for the problems of the cluster, and checks this node's metrics. Never returns.
+    pub async fn survey_members(self: Arc<Self>, options: MonitorOptions) {
+        let clock = Clock::start();
+        let mut monitor = Monitor::new(options);
         loop {
             let began = Instant::now();
             let nodes = self.nodes(None).await;
@@ -71,10 +75,16 @@ impl Api {
             if let Ok(archives) = self.measure_archives().await {
                 self.surveys.set_archives(archives);
             }
-            let roster = self.node.directory().roster();
-            let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
-            let voters = voters.map(|member| member.node_id).collect();
-            self.surveys.publish(began, nodes, voters, self.node.time_of_day());
+            let time_of_day = self.node.time_of_day();
+            self.node.set_monitor_report(monitor.check(&Observation {
+                now: clock.now(),
+                time_of_day,
+                metrics: self.node.metrics().reading(),
+                own: &self.node.status(),
+                nodes: &nodes,
+            }));
+            let members = self.node.directory().roster().members().cloned().collect();
+            self.surveys.publish(began, nodes, members, time_of_day);
             self.surveys.next_turn().await;
         }
     }
@@ -88,10 +98,8 @@ impl Api {
     ) -> ListProblemsResponse {
         let mut list = ListProblemsResponse::default();
         if let Some(survey) = survey {
-            list = cluster_problems(nodes, &survey.voters, survey.time);
-            for problem in &mut list.problems {
-                problem.since = survey.since(problem).map(LogTime::to_timestamp);
-            }
+            list = cluster_problems(nodes, &survey.members, survey.time);
+            list.problems.iter_mut().for_each(|problem| survey.apply_age(problem));
             list.problems.extend(archive_problems(&self.surveys.archives(), nodes, survey.time));
         }
         let own = self.node.status();

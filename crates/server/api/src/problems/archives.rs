@@ -4,7 +4,7 @@ use super::cluster::rounded;
 use quorate_proto::cluster::v1::{ArchiveStatus, NodeStatus, Problem, ProblemCode, Severity};
 use quorate_types::{Duration, LogTime};
 
-/// A longer lag is a problem, as in the alert.
+/// A longer lag is a problem.
 const LAG_MAX: Duration = Duration::from_secs(60);
 
 /// The archives that lag or have a gap.

@@ -11,7 +11,7 @@ use quorate_proto::{
     cluster::v1::{OmittedProblems, Problem, ProblemCode, ProblemScope, Unchecked},
 };
 use quorate_state_machine::{Names, RequiredAccess, Rights};
-use quorate_types::LogTime;
+use quorate_types::{LogIndex, LogTime};
 
 /// The most problems of one code in a list.
 pub(super) const LISTED_PER_CODE: usize = 100;
@@ -69,6 +69,8 @@ struct Share {
 pub(super) struct Board {
     shares: BTreeMap<(ProblemCode, String), Share>,
     count: usize,
+    /// Whether a round has examined a state, so that a new finding is a change.
+    has_baseline: bool,
 }
 
 impl Board {
@@ -80,7 +82,8 @@ impl Board {
         let known = share.entries.remove(&finding.problem.object);
         let limit = if self.count < KEPT_PER_SOURCE { KEPT_PER_SHARE } else { KEPT_PER_SHARE_MIN };
         if known.is_none() && share.entries.len() >= limit {
-            let (Delay::Age(age) | Delay::Observed(age, _)) = finding.delay;
+            // Without an entry, the node cannot know whether a count has changed.
+            let (Delay::Age(age) | Delay::Observed(age, _)) = finding.delay else { return };
             share.dropped_this_round +=
                 u64::from(since.is_none_or(|since| page.is_older(since, age)));
             if let Audience::Readers(kind, _) = finding.audience {
@@ -100,6 +103,13 @@ impl Board {
                 }
                 page.is_older(mark.since, age)
             }
+            Delay::Recent(age, count) => {
+                if mark.progress != Some(count) {
+                    let since = if self.has_baseline { now } else { now.before(age) };
+                    mark = Mark { progress: Some(count), since };
+                }
+                !page.is_older(mark.since, age)
+            }
         };
         let entry = Entry { finding, first_seen, mark, is_listed, is_confirmed: true };
         share.entries.insert(entry.finding.problem.object.clone(), entry);
@@ -113,8 +123,11 @@ impl Board {
         }
     }
 
-    /// Removes what the round has not reported. Returns whether another round could keep more findings.
-    pub(super) fn end_round(&mut self) -> bool {
+    /// Removes what the round that began at this index has not reported.
+    /// Returns whether another round could keep more findings.
+    pub(super) fn end_round(&mut self, index: LogIndex) -> bool {
+        // A new member has no state before its first snapshot.
+        self.has_baseline = !index.is_zero();
         self.shares.retain(|_, share| {
             share.entries.retain(|_, entry| entry.is_confirmed);
             share.dropped_last_round = share.dropped_this_round;

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::cluster::v1::{
-    Alarm, FailingLink, ListProblemsResponse, NodeStatus, Problem, ProblemCode as Code, Role,
-    Severity,
+    Alarm, FailingLink, ListProblemsResponse, Member, MemberState, NodeStatus, Problem,
+    ProblemCode as Code, Role, Severity,
 };
 use quorate_types::{Duration, LogTime};
 
@@ -16,7 +16,7 @@ const STATE_WARNING_PERCENT: u64 = 80;
 /// A larger difference between two clocks is a problem, as it is in the leader's log.
 const CLOCK_DEVIATION_MAX: Duration = Duration::from_secs(5);
 
-/// How long before its expiry a certificate is a problem, as in the alerts.
+/// How long before its expiry a certificate is a problem.
 const CERTIFICATE_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
 /// How long before its expiry that problem is critical.
@@ -25,9 +25,11 @@ const CERTIFICATE_CRITICAL: Duration = Duration::from_secs(2 * 86_400);
 /// The problems that these statuses show, in the order of the list and without their times.
 pub(crate) fn cluster_problems(
     nodes: &[NodeStatus],
-    voters: &[u64],
+    members: &[Member],
     now: LogTime,
 ) -> ListProblemsResponse {
+    let voters = members.iter().filter(|member| member.state() == MemberState::Voter);
+    let voters = Vec::from_iter(voters.map(|member| member.node_id));
     let (up, down): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.reachable);
     let term = up.iter().map(|node| node.term).max();
     let leader = up.iter().find(|node| node.role() == Role::Leader && Some(node.term) == term);
@@ -37,7 +39,7 @@ pub(crate) fn cluster_problems(
             let summary = format!("node {} {}", leader.node_id, leader.problem);
             Some(Problem::new(Code::NoCommits, "", summary))
         }
-        Some(_) => quorum_at_risk(&up, voters),
+        Some(_) => quorum_at_risk(&up, &voters),
     });
     for node in down {
         found.push(of(node, Code::NodeDown, "does not answer").with("error", &node.error));
@@ -45,9 +47,13 @@ pub(crate) fn cluster_problems(
     for node in &up {
         found.extend(unfit(node, leader.is_some()));
         found.extend(node.alarms().filter_map(|alarm| of_alarm(node, alarm)));
+        found.extend(shortage(node, &up, &voters));
         found.extend([damage(node), filling(node), expiring(node, now)].into_iter().flatten());
     }
     found.extend(up.iter().max_by_key(|node| node.applied_index).and_then(|node| holds(node)));
+    found.extend(reported(&up));
+    found.extend(mixed_versions(&up));
+    found.extend(members.iter().filter_map(unfinished_replacement));
     found.extend(links(&up));
     found.extend(clocks(&up, now));
     let mut problems = merged(found);
@@ -77,7 +83,7 @@ fn merged(found: Vec<Problem>) -> Vec<Problem> {
 }
 
 /// A problem of a node; the text follows the node's name.
-fn of(node: &NodeStatus, code: Code, text: &str) -> Problem {
+pub(super) fn of(node: &NodeStatus, code: Code, text: &str) -> Problem {
     about(node, code, format!("node {} {text}", node.node_id))
 }
 
@@ -85,14 +91,17 @@ fn about(node: &NodeStatus, code: Code, summary: String) -> Problem {
     Problem::new(code, node.node_id.to_string(), summary).with("address", &node.client_address)
 }
 
-fn has(node: &NodeStatus, alarm: Alarm) -> bool {
+pub(super) fn has(node: &NodeStatus, alarm: Alarm) -> bool {
     node.alarms.contains(&alarm.into())
 }
 
 /// The forecast for a cluster that works. A single voter gets none, because it would never end.
 fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
     let works = |node: &NodeStatus| {
-        node.problem.is_empty() && node.catch_up_needs_bytes == 0 && !has(node, Alarm::CannotStore)
+        node.problem.is_empty()
+            && node.catch_up_needs_bytes == 0
+            && !has(node, Alarm::CannotStore)
+            && !has(node, Alarm::NoSpace)
     };
     let working = up.iter().filter(|node| voters.contains(&node.node_id) && works(node)).count();
     let all = voters.len();
@@ -131,22 +140,7 @@ fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
 
 fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
     let id = node.node_id;
-    let free = node.disk_free_bytes >> 20;
     Some(match alarm {
-        Alarm::NoSpace => {
-            let needed = node.disk_min_free_bytes.max(node.catch_up_needs_bytes).div_ceil(1 << 20);
-            let text = format!(
-                "has too little disk space: {free} MiB are free, and it needs {needed} MiB"
-            );
-            of(node, Code::DiskFull, &text)
-        }
-        Alarm::NoSpaceForEvents => {
-            let summary = format!(
-                "appends are rejected because the disk of node {id} is nearly full: trim or delete \
-                 streams, or free space there"
-            );
-            about(node, Code::DiskRejectsEvents, summary)
-        }
         Alarm::IndexFull => of(
             node,
             Code::IndexFull,
@@ -185,8 +179,77 @@ fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
             );
             Problem::new(Code::ClockJump, "", summary)
         }
-        Alarm::StateDiffers | Alarm::Unspecified => return None,
+        Alarm::NoSpace | Alarm::NoSpaceForEvents | Alarm::StateDiffers | Alarm::Unspecified => {
+            return None;
+        }
     })
+}
+
+/// A node's lack of disk space. The cluster rejects writes only if no quorum of voters has space.
+fn shortage(node: &NodeStatus, up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
+    let is_short = |node: &NodeStatus| has(node, Alarm::NoSpace);
+    let is_short_for_events =
+        |node: &NodeStatus| is_short(node) || has(node, Alarm::NoSpaceForEvents);
+    let stops_quorum = |lacks_space: &dyn Fn(&NodeStatus) -> bool| {
+        let fit = up.iter().filter(|other| voters.contains(&other.node_id) && !lacks_space(other));
+        voters.contains(&node.node_id) && fit.count() <= voters.len() / 2
+    };
+    let free = node.disk_free_bytes >> 20;
+    let mut problem = if is_short(node) {
+        let needed = node.disk_min_free_bytes.max(node.catch_up_needs_bytes).div_ceil(1 << 20);
+        let text =
+            format!("has too little disk space: {free} MiB are free, and it needs {needed} MiB");
+        of(node, Code::DiskFull, &text)
+    } else if is_short_for_events(node) {
+        let text = format!("has too little disk space for events: {free} MiB are free");
+        of(node, Code::DiskRejectsEvents, &text)
+    } else {
+        return None;
+    };
+    let rejected = if is_short(node) && stops_quorum(&is_short) {
+        "writes"
+    } else if stops_quorum(&is_short_for_events) {
+        "appends"
+    } else {
+        return Some(problem);
+    };
+    problem.summary =
+        format!("{}; no quorum has space, so {rejected} are rejected", problem.summary);
+    Some(problem.with_severity(Severity::Critical))
+}
+
+/// The problems that the nodes have found themselves. Several may report the same one of the cluster.
+fn reported(up: &[&NodeStatus]) -> Vec<Problem> {
+    let all = up.iter().flat_map(|node| &node.own_problems);
+    let distinct =
+        BTreeMap::from_iter(all.map(|problem| ((problem.code, &problem.object), problem)));
+    distinct.into_values().cloned().collect()
+}
+
+fn mixed_versions(up: &[&NodeStatus]) -> Option<Problem> {
+    let program = |node: &NodeStatus| {
+        format!("{} with feature level {}", node.version, node.supported_feature_level)
+    };
+    let programs = BTreeSet::from_iter(up.iter().map(|node| program(node)));
+    (programs.len() > 1).then(|| {
+        let summary =
+            format!("the nodes run different versions: {}", Vec::from_iter(programs).join(", "));
+        Problem::new(Code::MixedVersions, "", summary)
+    })
+}
+
+/// The problem of the member that this one should replace, until it has taken the vote.
+fn unfinished_replacement(successor: &Member) -> Option<Problem> {
+    let Member { node_id, replaces, peer_address, .. } = successor;
+    let (state, severity) = match successor.state() {
+        _ if *replaces == 0 => return None,
+        MemberState::Reserved => ("has not started", Severity::Warning),
+        MemberState::CatchingUp => ("is catching up", Severity::Notice),
+        _ => return None,
+    };
+    let summary = format!("node {node_id} at {peer_address} replaces node {replaces}, and {state}");
+    let problem = Problem::new(Code::ReplacementUnfinished, replaces.to_string(), summary);
+    Some(problem.with_severity(severity).with("successor", node_id))
 }
 
 fn damage(node: &NodeStatus) -> Option<Problem> {
@@ -319,7 +382,9 @@ mod tests {
             ..Default::default()
         });
         change(&mut nodes);
-        cluster_problems(&nodes, &[1, 2, 3], NOW)
+        let voter =
+            |node_id| Member { node_id, state: MemberState::Voter.into(), ..Default::default() };
+        cluster_problems(&nodes, &[1, 2, 3].map(voter), NOW)
     }
 
     fn shown(change: impl FnOnce(&mut [NodeStatus; 3])) -> String {
@@ -384,6 +449,36 @@ mod tests {
         let left = |days: u64| shown(|all| all[0].certificate_expiry = Some(after(days * 86_400)));
         let expected = ["", "warning certificate_expiring(1)", "critical certificate_expiring(1)"];
         assert_eq!([14, 13, 1].map(left), expected);
+    }
+
+    #[test]
+    fn a_short_disk_is_critical_only_if_no_quorum_has_space() {
+        let with = |alarms: [Option<Alarm>; 3]| {
+            let mut list = list(|all| {
+                for (node, alarm) in all.iter_mut().zip(alarms) {
+                    node.alarms.extend(alarm.map(i32::from));
+                }
+            });
+            let first = list.problems.remove(0);
+            (first.severity(), first.summary.split_once("; ").map(|(_, effect)| effect.to_owned()))
+        };
+        let rejected = |what| {
+            (Severity::Critical, Some(format!("no quorum has space, so {what} are rejected")))
+        };
+        let full = Some(Alarm::NoSpace);
+        let nearly_full = Some(Alarm::NoSpaceForEvents);
+        assert_eq!(with([full, None, None]), (Severity::Warning, None));
+        assert_eq!(with([nearly_full, None, None]), (Severity::Warning, None));
+        assert_eq!(with([full, nearly_full, None]), rejected("appends"));
+        assert_eq!(with([full, full, None]), rejected("writes"));
+    }
+
+    #[test]
+    fn a_problem_of_the_cluster_that_several_nodes_report_is_listed_once() {
+        let overdue = Problem::new(Code::BackupOverdue, "", "no backup");
+        let list =
+            list(|all| all.iter_mut().for_each(|node| node.own_problems.push(overdue.clone())));
+        assert_eq!(list.problems, [overdue]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The sources for consumer groups: those that lag, and those with parked events.
+//! The sources for consumer groups: those that lag, and those with parked or missed events.
 //!
 //! Lag is measured in time, not in events, so that a busy group is quiet while it keeps up. A group lags
 //! if it makes no progress although events wait, or if its oldest waiting event is minutes old.
@@ -15,6 +15,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const COMMIT_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// A group whose oldest waiting event is older lags although it makes progress.
 const AGE_MAX: Duration = Duration::from_secs(300);
+/// How long missed events are a problem.
+const MISSED_TIME: Duration = Duration::from_secs(3_600);
 
 /// How a group lags.
 enum Lag {
@@ -57,6 +59,14 @@ pub(super) fn native(view: &View, from: &[u8], page: &mut Page) -> Result<Next, 
             let stream = &group.stream;
             let input = if stream.is_empty() { Names::prefix("") } else { Names::exact(stream) };
             page.report(finding.quoting(&group.parked_reason, [input].into_iter()));
+        }
+        if group.missed_count > 0 {
+            let summary = format!(
+                "events were removed before group {name:?} had settled them; it has missed {} in all",
+                events(group.missed_count)
+            );
+            let delay = Delay::Recent(MISSED_TIME, group.missed_count);
+            page.report(Finding { delay, ..finding(ProblemCode::GroupMissedEvents, summary) });
         }
         let Some(oldest) = group.oldest else { continue };
         let Some(lag) = Lag::of(oldest, page) else { continue };

@@ -7,6 +7,7 @@ mod archives;
 mod board;
 mod cluster;
 mod groups;
+mod monitor;
 mod sagas;
 mod scan;
 mod scanner;
@@ -16,10 +17,13 @@ mod sources;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub(crate) use archives::archive_problems;
 pub(crate) use board::Found;
 pub(crate) use cluster::cluster_problems;
 pub(crate) use cluster::sort;
+pub use monitor::MonitorOptions;
+pub(crate) use monitor::{Monitor, Observation};
 pub(crate) use scan::Scan;
 pub(crate) use survey::{Survey, Surveys};

@@ -49,7 +49,11 @@ impl Scan {
             if self.scanner.is_due(index, now) {
                 let scan = Arc::clone(&self);
                 let began = Instant::now();
-                let step = move || scan.scanner.step(&scan.node.view(), index, now);
+                let step = move || {
+                    let node = &scan.node;
+                    scan.scanner
+                        .step(&node.view(), index, now, &|namespaces| node.mark_full(namespaces));
+                };
                 // A step that panics leaves its round unfinished, which lists report.
                 pause = match quorate_runtime::blocking(step).await {
                     Ok(()) => (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),

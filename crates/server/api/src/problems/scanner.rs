@@ -10,7 +10,7 @@ use super::{
     board::{Board, Found},
     groups, sagas, shards,
     source::{Audience, Gap, Next, Page, Source},
-    sources,
+    sources::{self, MarkFull},
 };
 use quorate_state_machine::{Error, Rights, View, namespace_of};
 use quorate_types::{Duration, LogIndex, LogTime, lock};
@@ -22,17 +22,26 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A round that takes longer is reported.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// `None` is the source for sagas, which alone has a memory.
-const SOURCES: [(&str, Option<Source>); 9] = [
-    ("services", Some(sources::services)),
-    ("consumer groups", Some(groups::native)),
-    ("Kafka's groups", Some(groups::kafka)),
-    ("queries", Some(sources::queries)),
-    ("erasures", Some(sources::erasures)),
-    ("namespaces", Some(sources::quotas)),
-    ("resources", Some(sources::resources)),
-    ("sagas", None),
-    ("shards", Some(shards::scan)),
+/// What a source examines.
+enum Subject {
+    /// Only the state.
+    Rows(Source),
+    /// Also the batches that quotas have lately refused, which change no row.
+    Namespaces,
+    /// Also its own memory of earlier rounds.
+    Sagas,
+}
+
+const SOURCES: [(&str, Subject); 9] = [
+    ("services", Subject::Rows(sources::services)),
+    ("consumer groups", Subject::Rows(groups::native)),
+    ("Kafka's groups", Subject::Rows(groups::kafka)),
+    ("queries", Subject::Rows(sources::queries)),
+    ("erasures", Subject::Rows(sources::erasures)),
+    ("namespaces", Subject::Namespaces),
+    ("resources", Subject::Rows(sources::resources)),
+    ("sagas", Subject::Sagas),
+    ("shards", Subject::Rows(shards::scan)),
 ];
 
 /// The progress and the findings of a source.
@@ -75,7 +84,7 @@ impl Round {
         if self.next.is_some() {
             return;
         }
-        if self.board.end_round() {
+        if self.board.end_round(self.began_index) {
             self.expires = Some(page.now());
         }
         self.gaps = page.gaps;
@@ -103,7 +112,7 @@ impl Scanner {
     }
 
     /// Examines one page of each source that is due, in a view that includes `index`.
-    pub(super) fn step(&self, view: &View, index: LogIndex, now: LogTime) {
+    pub(super) fn step(&self, view: &View, index: LogIndex, now: LogTime, mark_full: MarkFull<'_>) {
         for ((what, source), state) in SOURCES.iter().zip(&self.rounds) {
             let mut round = lock(state);
             if !round.is_due(index, now) {
@@ -120,8 +129,9 @@ impl Scanner {
             drop(round);
             let mut page = Page::new(now);
             let result = match source {
-                Some(source) => source(view, &from, &mut page),
-                None => sagas::scan(view, &from, &mut page, &mut lock(&self.sagas)),
+                Subject::Rows(source) => source(view, &from, &mut page),
+                Subject::Namespaces => sources::quotas(view, &from, &mut page, mark_full),
+                Subject::Sagas => sagas::scan(view, &from, &mut page, &mut lock(&self.sagas)),
             };
             let result = result.and_then(|next| {
                 let owners = page.findings.iter().map(|found| namespace(view, &found.audience));

@@ -55,13 +55,15 @@ impl Audience {
     }
 }
 
-/// How long a finding must last before it is listed.
+/// When a finding is listed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Delay {
-    /// Counted from its start.
+    /// Once it has lasted this long since its start.
     Age(Duration),
-    /// Counted from when this node first saw it with this mark of progress, or with any.
+    /// Once this node has seen it for this long with this mark of progress, or with any.
     Observed(Duration, Option<u64>),
+    /// For this long after this node has seen its count change.
+    Recent(Duration, u64),
 }
 
 /// A problem, as a source reports it.
@@ -176,11 +178,16 @@ impl Page {
         self.findings.push(finding);
     }
 
+    /// Runs the source again at this time at the latest, even if the state is the same.
+    pub(super) fn expire_at(&mut self, due: LogTime) {
+        self.expires = Some(self.expires.map_or(due, |known| known.min(due)));
+    }
+
     /// Whether a time of day is at least so long ago. If not, the source runs again once it is.
     pub(super) fn is_older(&mut self, time: LogTime, age: Duration) -> bool {
         let due = time.after(age);
         if self.now < due {
-            self.expires = Some(self.expires.map_or(due, |known| known.min(due)));
+            self.expire_at(due);
         }
         due <= self.now
     }

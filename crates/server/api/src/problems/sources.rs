@@ -2,7 +2,7 @@
 
 use super::source::{Audience, Delay, Finding, Next, OBJECTS_PER_PAGE, Page};
 use quorate_proto::{
-    auth::v1::{Kind, ListNamespacesRequest},
+    auth::v1::{Kind, ListNamespacesRequest, Namespace},
     cluster::v1::{ProblemCode, Severity},
     discovery::v1::Health,
     event::v1::ErasureState,
@@ -19,6 +19,11 @@ const ERASURE_TIME_MAX: Duration = Duration::from_secs(900);
 const DOUBT_TIME_MAX: Duration = Duration::from_secs(10);
 /// The part of a quota from which it is nearly used.
 const QUOTA_PERCENT: u128 = 80;
+/// How often a namespace that rejects appends is examined, because the node forgets a refused batch.
+const REFUSAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Marks the namespaces whose quota has lately refused events that would still not fit.
+pub(super) type MarkFull<'a> = &'a dyn Fn(&mut [Namespace]);
 
 /// The first byte of a cursor among the lost services, which come last. No name has it.
 const LOST: u8 = 0xff;
@@ -126,11 +131,17 @@ pub(super) fn erasures(view: &View, _: &[u8], page: &mut Page) -> Result<Next, E
     Ok(None)
 }
 
-pub(super) fn quotas(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Error> {
+pub(super) fn quotas(
+    view: &View,
+    from: &[u8],
+    page: &mut Page,
+    mark_full: MarkFull<'_>,
+) -> Result<Next, Error> {
     let page_token = token(from);
     let page_size = OBJECTS_PER_PAGE as u32;
-    let listed =
+    let mut listed =
         view.namespaces(&ListNamespacesRequest { page_token, page_size, ..Default::default() })?;
+    mark_full(&mut listed.namespaces);
     for namespace in listed.namespaces {
         let usage = namespace.usage.unwrap_or_default();
         let quotas = namespace.quotas.unwrap_or_default();
@@ -147,6 +158,9 @@ pub(super) fn quotas(view: &View, from: &[u8], page: &mut Page) -> Result<Next, 
         let Some((percent, what, used, quota)) = parts.max() else { continue };
         if percent < QUOTA_PERCENT && !namespace.rejects_events {
             continue;
+        }
+        if namespace.rejects_events {
+            page.expire_at(page.now().after(REFUSAL_CHECK_INTERVAL));
         }
         let name = namespace.name;
         let effect = if namespace.rejects_events { ", and rejects appends" } else { "" };

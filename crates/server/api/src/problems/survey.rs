@@ -11,7 +11,9 @@ use tokio::{
 };
 
 use super::cluster::cluster_problems;
-use quorate_proto::cluster::v1::{ArchiveStatus, NodeStatus, Problem};
+use quorate_proto::cluster::v1::{
+    ArchiveStatus, Member, NodeStatus, Problem, ProblemCode, Severity,
+};
 use quorate_types::{Duration, LogTime};
 
 /// The pause between two surveys if no caller waits.
@@ -27,6 +29,20 @@ const SLOW: Duration = Duration::from_millis(500);
 /// A survey takes this long only if this node was suspended. Its clocks and timeouts then mean nothing.
 const SUSPENDED: Duration = Duration::from_secs(4);
 
+/// How long a notice with this code may last before it needs an operator; `None` if it never does.
+const fn notice_time_max(code: ProblemCode) -> Option<Duration> {
+    let minutes = match code {
+        ProblemCode::InternalErrors => 5,
+        ProblemCode::Overloaded | ProblemCode::IssuerFailing => 10,
+        ProblemCode::IndexNearlyFull => 15,
+        ProblemCode::DiskFillingUp | ProblemCode::NodeDamaged => 30,
+        ProblemCode::ScrubOverdue => 60,
+        ProblemCode::MixedVersions => 6 * 60,
+        _ => return None,
+    };
+    Some(Duration::from_secs(minutes * 60))
+}
+
 /// The statuses of all members at one time.
 #[derive(Debug)]
 pub(crate) struct Survey {
@@ -35,15 +51,26 @@ pub(crate) struct Survey {
     /// The time of day at its end.
     pub(crate) time: LogTime,
     pub(crate) nodes: Vec<NodeStatus>,
-    pub(crate) voters: Vec<u64>,
+    pub(crate) members: Vec<Member>,
     /// When each of its problems was first seen, by code and object.
     first_seen: BTreeMap<(i32, String), LogTime>,
 }
 
 impl Survey {
     /// When this node first saw a problem that has lasted until this survey.
-    pub(crate) fn since(&self, problem: &Problem) -> Option<LogTime> {
+    fn since(&self, problem: &Problem) -> Option<LogTime> {
         self.first_seen.get(&(problem.code, problem.object.clone())).copied()
+    }
+
+    /// Sets when a problem began, and makes a warning of a notice that has lasted too long.
+    pub(crate) fn apply_age(&self, problem: &mut Problem) {
+        let Some(since) = self.since(problem) else { return };
+        problem.since = Some(since.to_timestamp());
+        let is_late =
+            notice_time_max(problem.code()).is_some_and(|max| self.time.since(since) >= max);
+        if is_late && problem.severity() == Severity::Notice {
+            problem.set_severity(Severity::Warning);
+        }
     }
 
     fn serves(&self, arrival: Instant) -> bool {
@@ -90,7 +117,7 @@ impl Surveys {
         &self,
         began: Instant,
         nodes: Vec<NodeStatus>,
-        voters: Vec<u64>,
+        members: Vec<Member>,
         time: LogTime,
     ) {
         if began.elapsed() >= SUSPENDED {
@@ -102,9 +129,9 @@ impl Surveys {
             // The clock may have been ahead.
             ((problem.code, problem.object), since.map_or(time, |since| since.min(time)))
         };
-        let problems = cluster_problems(&nodes, &voters, time).problems;
+        let problems = cluster_problems(&nodes, &members, time).problems;
         let first_seen = problems.into_iter().map(seen).collect();
-        let survey = Survey { began, ended: Instant::now(), time, nodes, voters, first_seen };
+        let survey = Survey { began, ended: Instant::now(), time, nodes, members, first_seen };
         self.last.send_replace(Some(Arc::new(survey)));
     }
 
@@ -121,8 +148,32 @@ mod tests {
 
     use super::*;
 
-    fn publish(surveys: &Surveys, began: Instant, voter: u64) {
-        surveys.publish(began, Vec::new(), vec![voter], LogTime::ZERO);
+    fn publish(surveys: &Surveys, began: Instant, node_id: u64) {
+        let members = vec![Member { node_id, ..Member::default() }];
+        surveys.publish(began, Vec::new(), members, LogTime::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_becomes_a_warning_only_if_it_lasts_without_a_break() {
+        let surveys = Surveys::default();
+        let notice = Problem::new(ProblemCode::Overloaded, "1", "it rejects calls");
+        let severity_at = |minute: u64, is_overloaded: bool| {
+            let own_problems = if is_overloaded { vec![notice.clone()] } else { Vec::new() };
+            let nodes = vec![NodeStatus { reachable: true, own_problems, ..Default::default() }];
+            surveys.publish(
+                Instant::now(),
+                nodes,
+                Vec::new(),
+                LogTime::from_millis(minute * 60_000),
+            );
+            let mut problem = notice.clone();
+            surveys.last().unwrap().apply_age(&mut problem);
+            problem.severity()
+        };
+        for (minute, is_overloaded) in [(0, true), (5, false), (6, true), (15, true)] {
+            assert_eq!(severity_at(minute, is_overloaded), Severity::Notice);
+        }
+        assert_eq!(severity_at(16, true), Severity::Warning);
     }
 
     #[tokio::test(start_paused = true)]
@@ -138,7 +189,10 @@ mod tests {
             };
             let (first, second, ()) =
                 tokio::join!(surveys.fresh(None), surveys.fresh(None), survey);
-            assert_eq!([first, second].map(|survey| survey.unwrap().voters[0]), [expected; 2]);
+            assert_eq!(
+                [first, second].map(|survey| survey.unwrap().members[0].node_id),
+                [expected; 2]
+            );
         }
     }
 }

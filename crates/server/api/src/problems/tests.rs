@@ -12,7 +12,7 @@ use quorate_proto::{
     cluster::v1::ProblemCode,
     command::v1::{self as command, command::Op, outcome::Result as Answer},
     discovery::v1::{Health, RegisterRequest},
-    event::v1::{AppendRequest, Event},
+    event::v1::{AppendRequest, DeleteStreamRequest, Event},
     group::v1::{self as group, Action},
     kafka::v1 as kafka,
     kv::v1::PutRequest,
@@ -55,7 +55,12 @@ impl Node {
     /// Returns the number of rows that the step has read.
     fn step(&self) -> usize {
         let before = self.h.store.read().rows;
-        self.scanner.step(&View::new(Arc::clone(&self.h.store) as _), self.h.index(), self.now());
+        self.scanner.step(
+            &View::new(Arc::clone(&self.h.store) as _),
+            self.h.index(),
+            self.now(),
+            &|_| {},
+        );
         self.h.store.read().rows - before
     }
 
@@ -249,6 +254,25 @@ fn a_group_lags_only_without_progress_or_when_it_is_minutes_behind() {
     assert_eq!(node.codes_after(0), [ProblemCode::GroupLagging]);
     node.settle_one("g", Action::Acknowledge);
     assert_eq!(node.codes_after(500), []);
+}
+
+#[test]
+fn missed_events_are_listed_for_an_hour_and_not_again_after_a_restart() {
+    let mut node = Node::new();
+    node.create_group("g", "in");
+    assert_eq!(node.codes_after(0), []);
+    node.append("in");
+    node.run(Op::DeleteStream(with!(DeleteStreamRequest { stream: "in".into() })));
+    node.run(Op::Fetch(with!(group::FetchRequest {
+        group: "g".into(),
+        consumer: "c".into(),
+        max: 1
+    })));
+    assert_eq!(node.codes_after(500), [ProblemCode::GroupMissedEvents]);
+    assert_eq!(node.codes_after(3_599_000), [ProblemCode::GroupMissedEvents]);
+    assert_eq!(node.codes_after(1_000), []);
+    node.scanner = Scanner::default();
+    assert_eq!(node.codes_after(0), []);
 }
 
 #[test]

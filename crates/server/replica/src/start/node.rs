@@ -179,6 +179,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     }
     shared.measure_index();
     shared.record_draft(machine.feature_level());
+    shared.record_start();
     let parts = assemble(shared, machine, config, wal, restored, transport, applier_jobs)?;
 
     #[cfg(feature = "simulated")]
@@ -240,6 +241,7 @@ fn share(
         clock_jump_ms: AtomicU64::new(0),
         storage_problem: Default::default(),
         settings_problem: Default::default(),
+        monitor_report: Default::default(),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),
         status: Mutex::default(),

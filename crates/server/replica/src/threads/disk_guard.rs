@@ -32,8 +32,8 @@ const LOG_MARGIN_BYTES: u64 = 256 << 20;
 /// the index.
 const CHECKS_PER_MERGE: u64 = 5;
 
-/// The recent repairs are counted once in this many checks.
-const CHECKS_PER_REPAIR_COUNT: u64 = 600;
+/// The recent repairs and restarts are counted once in this many checks.
+const CHECKS_PER_HISTORY: u64 = 5;
 
 /// The space that is kept for one more segment of the log, in bytes.
 const LOG_RESERVE_BYTES: u64 = 16 << 20;
@@ -51,8 +51,8 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
             reusable(shared);
         }
         storage.tick(check_number, shared);
-        if check_number % CHECKS_PER_REPAIR_COUNT == 0 {
-            shared.measure_repairs();
+        if check_number % CHECKS_PER_HISTORY == 0 {
+            shared.measure_history();
         }
         shared.measure_index();
         guard.needed = shared.min_free_disk.load(Relaxed);

@@ -79,12 +79,14 @@ impl NodeShared {
         if let Err(error) = quorate_storage::record_repair(self.data.path(), self.time_of_day()) {
             tracing::warn!(%error, "could not record a repair");
         }
-        self.measure_repairs();
+        self.measure_history();
     }
 
-    /// Updates the number of recent repairs. It reads the disk.
-    pub(crate) fn measure_repairs(&self) {
-        let recent = quorate_storage::recent_repairs(self.data.path(), self.time_of_day());
-        self.metrics.set_recent_repairs(recent.len());
+    /// Updates the numbers of recent repairs and restarts. It reads the disk.
+    pub(crate) fn measure_history(&self) {
+        let path = self.data.path();
+        let now = self.time_of_day();
+        self.metrics.set_recent_repairs(quorate_storage::recent_repairs(path, now).len());
+        self.metrics.set_recent_restarts(quorate_storage::recent_restarts(path, now));
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     threads::{inputs::Inputs, scrub_state::ScrubState},
 };
 use quorate_metrics::Metrics;
-use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};
+use quorate_proto::cluster::v1::{Alarm, NodeStatus, Problem, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_runtime::Clock;
 use quorate_state_machine::{ApplyFailure, Delta, Head, View};
@@ -119,6 +119,15 @@ impl IndexLimit {
     }
 }
 
+/// What a node has concluded from its metrics, for its status.
+#[derive(Debug, Default)]
+pub struct MonitorReport {
+    /// The problems that it has found.
+    pub problems: Vec<Problem>,
+    /// When a member last sent a complete backup, if this node knows of one.
+    pub backup_time: Option<LogTime>,
+}
+
 /// Shared by the threads of a node, its handles and its mailbox.
 pub(crate) struct NodeShared {
     pub(crate) directory: Arc<Directory>,
@@ -181,6 +190,7 @@ pub(crate) struct NodeShared {
     /// Why this node's next write or start would fail.
     pub(crate) storage_problem: ArcSwapOption<String>,
     pub(crate) settings_problem: ArcSwapOption<String>,
+    pub(crate) monitor_report: ArcSwap<MonitorReport>,
     pub(crate) confirmations: Confirmations,
     /// Held while a received snapshot becomes the state.
     pub(crate) installing: tokio::sync::Mutex<()>,
@@ -235,6 +245,13 @@ impl NodeShared {
     pub(crate) fn record_draft(&self, level: u32) {
         if let Err(error) = quorate_storage::record_draft(self.data.path(), level) {
             tracing::warn!(%error, "could not record the draft of the feature level");
+        }
+    }
+
+    /// Records this start in the data directory. A failure is only logged, as for the draft.
+    pub(crate) fn record_start(&self) {
+        if let Err(error) = quorate_storage::record_start(self.data.path(), self.time_of_day()) {
+            tracing::warn!(%error, "could not record the start");
         }
     }
 
@@ -333,9 +350,13 @@ impl NodeShared {
         let cannot_apply = self.apply_failure.load().is_some()
             || matches!(*self.outage.borrow(), Some((Outage::ApplyFailed(_), _)));
         let holds = *lock(&self.restore_holds);
+        let report = self.monitor_report.load();
         NodeStatus {
             cannot_commit,
             cannot_apply,
+            own_problems: report.problems.clone(),
+            backup_time: report.backup_time.map(LogTime::to_timestamp),
+            unplanned_elections: self.metrics.unplanned_elections(),
             restore_lock_wait: holds.lock_wait().and_then(|wait| wait.try_into().ok()),
             restore_holds_retention: holds.holds_retention(),
             certificate_expiry: expiry.map(|(seconds, _)| {

@@ -67,8 +67,14 @@ impl StorageMonitor {
         let syncs = is_suspect || tick % TICKS_PER_SYNC == TICKS_PER_SYNC - TICKS_PER_PROBE;
         let mut probe = self.probe.clone();
         let segment = self.log.newest_segment();
+        let metrics = shared.metrics.clone();
+        let clock = shared.clock;
         let check = move || {
+            let began = clock.now();
             let result = probe.check(segment, syncs);
+            if syncs {
+                metrics.observe_disk_probe(clock.now().since(began));
+            }
             (probe, result)
         };
         let thread = std::thread::Builder::new().name("probe".to_owned()).spawn(check);

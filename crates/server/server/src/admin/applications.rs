@@ -1,9 +1,7 @@
 //! The series of consumer groups, shard sets and namespaces: with names, and as totals without.
 //!
 //! A caller gets only the names that it may read. The totals cover the whole cluster and are the
-//! same for each caller, so that alerts need no credential.
-
-use std::collections::BTreeMap;
+//! same for each caller, so that a dashboard needs no credential.
 
 use tokio::time::Instant;
 
@@ -42,13 +40,11 @@ pub(super) fn add_names(node: &Handle, view: &View, named: &Named) -> Result<(),
     Ok(())
 }
 
-/// Measures the totals, and remembers between scrapes which groups have not advanced.
+/// Measures the totals, and keeps them for the next scrapes.
 #[derive(Debug, Default)]
 pub(super) struct TotalsMeter {
     totals: ApplicationTotals,
     reused_until: Option<Instant>,
-    /// The lag of each group that has one, and since when it has not fallen.
-    lags: BTreeMap<String, (u64, Instant)>,
 }
 
 impl TotalsMeter {
@@ -62,7 +58,12 @@ impl TotalsMeter {
         if self.reused_until.is_some_and(|until| began < until) {
             return Ok(&self.totals);
         }
-        let mut totals = self.group_totals(groups(view)?, began);
+        let mut totals = ApplicationTotals::default();
+        for (_, GroupCounts { lag, parked, missed }) in groups(view)? {
+            totals.lag_max = totals.lag_max.max(lag);
+            totals.parked += parked;
+            totals.missed += missed;
+        }
         let (kafka, is_truncated) = kafka_groups(view)?;
         totals.kafka_lag_max = kafka.iter().map(|group| group.lag).max().unwrap_or(0);
         totals.is_kafka_truncated = is_truncated;
@@ -80,27 +81,6 @@ impl TotalsMeter {
         self.reused_until = Some(began + began.elapsed() * PAUSE_FACTOR);
         self.totals = totals;
         Ok(&self.totals)
-    }
-
-    fn group_totals(
-        &mut self,
-        groups: Vec<(String, GroupCounts)>,
-        now: Instant,
-    ) -> ApplicationTotals {
-        let mut totals = ApplicationTotals::default();
-        let before = std::mem::take(&mut self.lags);
-        for (name, GroupCounts { lag, parked, missed }) in groups {
-            totals.lag_max = totals.lag_max.max(lag);
-            totals.parked += parked;
-            totals.missed += missed;
-            if lag > 0 {
-                let unbroken = before.get(&name).filter(|(earlier, _)| *earlier <= lag);
-                let since = unbroken.map_or(now, |(_, since)| *since);
-                totals.stalled_max = totals.stalled_max.max(now - since);
-                self.lags.insert(name, (lag, since));
-            }
-        }
-        totals
     }
 }
 
@@ -167,24 +147,4 @@ fn resources(namespace: &Namespace) -> [Resource; 6] {
             quota: quotas.non_event_writes_per_second(),
         },
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_types::Duration;
-
-    #[test]
-    fn a_busy_group_hides_no_stalled_one_and_a_stall_ends_when_the_lag_falls() {
-        let (mut meter, start) = (TotalsMeter::default(), Instant::now());
-        let lags = [[900, 0], [800, 3], [700, 3], [600, 4], [500, 2], [500, 0], [0, 0]];
-        let stalls = (0..).zip(lags).map(|(second, lags)| {
-            let groups = ["busy", "small"].into_iter().zip(lags);
-            let groups = groups
-                .map(|(name, lag)| (name.to_owned(), GroupCounts { lag, ..Default::default() }));
-            let now = start + Duration::from_secs(second);
-            meter.group_totals(groups.collect(), now).stalled_max.as_secs()
-        });
-        assert_eq!(Vec::from_iter(stalls), [0, 0, 1, 2, 0, 1, 0]);
-    }
 }

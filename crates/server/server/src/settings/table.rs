@@ -204,6 +204,9 @@ settings! {
     /// At least 1 MiB.
     #[serde(deserialize_with = "bytes_text")]
     retained_log_bytes: u64 = "1GiB", bytes();
+    /// A longer time without a backup is a problem in the status; 0 disables the check.
+    #[serde(deserialize_with = "duration_text")]
+    backup_max_age: Duration = "26h", duration();
     /// How often the members' states are compared in the background; 0 disables it.
     ///
     /// At least 1 s otherwise.

@@ -25,7 +25,7 @@ pub struct OldestEvent {
     pub time: Option<LogTime>,
 }
 
-/// A consumer group with waiting or parked events.
+/// A consumer group with waiting, parked or missed events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupBacklog {
     /// The group's name.
@@ -44,6 +44,8 @@ pub struct GroupBacklog {
     pub parked_since: Option<LogTime>,
     /// Why it was parked.
     pub parked_reason: String,
+    /// How many events were ever removed before the group had settled them.
+    pub missed_count: u64,
 }
 
 impl View {
@@ -68,7 +70,7 @@ impl View {
             work += row_work(value.len());
             let row: GroupRow = decode(value)?;
             let oldest = self.oldest_event(&row, &mut work)?;
-            if oldest.is_none() && row.parked_count == 0 {
+            if oldest.is_none() && row.parked_count == 0 && row.missed_count == 0 {
                 continue;
             }
             let entries = |list, count_max| -> Result<Vec<_>, StoreError> {
@@ -85,6 +87,7 @@ impl View {
                 parked_count: row.parked_count,
                 parked_since: parked.first().map(|entry| LogTime::from_millis(entry.park_time_ms)),
                 parked_reason: parked.into_iter().map(|entry| entry.reason).collect(),
+                missed_count: row.missed_count,
                 name: row.settings.name,
                 stream: row.settings.stream,
             });
