@@ -3,8 +3,9 @@
 use std::{
     fs::{self, File, TryLockError},
     io,
-    num::NonZeroUsize,
+    num::{NonZeroU64, NonZeroUsize, ParseIntError},
     path::{Component, Path, PathBuf},
+    str::FromStr,
 };
 
 use clap::{Args, Subcommand};
@@ -48,7 +49,7 @@ const ENCRYPTED_SUFFIX: &str = ".age";
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it, or that of a stopped member
     #[command(
-        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb.age --encrypt-to age1...\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until 5120\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb.age --encrypt-to age1...\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until last\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
@@ -76,17 +77,34 @@ pub struct SaveArgs {
     /// The keys of `encrypt_to`, once they are checked.
     #[arg(skip)]
     recipients: Option<Recipients>,
-    /// Save the node's local state without asking a majority; for a node that is cut off
+    /// Save the node's local state without asking a majority; for a node that cannot apply an entry
     #[arg(long)]
     stale: bool,
     /// Read the data directory of a stopped member instead of asking a node; it is not changed
     // No variable: QUORATE_DATA_DIR is a node's setting, and often set where backups run.
     #[arg(long, value_name = "DIR", conflicts_with = "stale")]
     data_dir: Option<PathBuf>,
-    /// The last entry of that member's log to apply; needed if some are not known to be committed
+    /// The last entry of that member's log to apply, or `last` for all; needed if some are not known to be committed
     #[arg(long, value_name = "INDEX", requires = "data_dir")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    until: Option<u64>,
+    until: Option<Until>,
+}
+
+/// The value of `--until`.
+#[derive(Clone, Copy, Debug)]
+enum Until {
+    Index(LogIndex),
+    Last,
+}
+
+impl FromStr for Until {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "last" {
+            return Ok(Self::Last);
+        }
+        Ok(Self::Index(LogIndex::new(text.parse::<NonZeroU64>()?.get())))
+    }
 }
 
 /// Flags of `backup verify`.
@@ -324,18 +342,23 @@ async fn download(
     let _remover = file.remover();
     let summary = blocking(move || file.finish()).await?.map_err(backup_error)?;
     if args.stale {
-        warn_of_stopped_source(context, header.applied_index).await;
+        warn_of_missing_writes(context, header.applied_index).await;
     }
     Ok(summary)
 }
 
-/// Warns if the state at this index is that of a node that cannot apply the next entry. The backup is
-/// complete anyway, so a status that fails is no error.
-async fn warn_of_stopped_source(context: &Context, index: u64) {
+/// Warns of what a stale backup of the state at this index may lack. The file is complete anyway, so a
+/// status that fails is no error.
+async fn warn_of_missing_writes(context: &Context, index: u64) {
     let status = context.client.cluster().status(StatusRequest::default()).await;
     let nodes = status.unwrap_or_default().nodes;
     if nodes.iter().any(|node| node.cannot_apply && node.applied_index == index) {
         output::say(&omission(index + 1));
+    } else {
+        output::say(
+            "warning: the backup can lack acknowledged writes that the node's log has; to keep them, stop \
+             the node, and save with --data-dir DIR --until last",
+        );
     }
 }
 
@@ -353,7 +376,7 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
     // The copy of the state is plaintext, so it must not lie beside an encrypted backup.
     let beside =
         if args.recipients.is_some() { Stored::temporary().path.clone() } else { path.into() };
-    let until = args.until.map(LogIndex::new);
+    let until = args.until;
     let replayed = blocking(move || {
         let member = StoppedMember::open(&directory, &beside, crate::server::machine_config())?;
         let (term, index) = member.last();
@@ -364,6 +387,10 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
                  interrupted it, this member does not count towards a majority",
             );
         }
+        let until = until.map(|until| match until {
+            Until::Index(given) => given,
+            Until::Last => index,
+        });
         member.replay(until).inspect(|_| {
             if let Some(until) = until.filter(|until| *until < index) {
                 output::say(&omission(until.next().value()));

@@ -345,6 +345,7 @@ async fn a_node_that_is_cut_off_can_still_be_saved() {
     assert!(!refused.status.success(), "it may not be the newest");
     let saved = quorate(&endpoint, &[&save[..], &["--stale"]].concat()).await;
     assert!(saved.status.success(), "{}", text(&saved));
+    assert!(text(&saved).contains("--data-dir DIR --until last"), "{}", text(&saved));
     let alone = Cluster::builder(1).program(PROGRAM).restore(file).start().await;
     assert!(alone.client().kv().get("a").await.expect("read").is_some());
 }
