@@ -294,7 +294,7 @@ async fn a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordinat
     let accepted = async || leader.client.events().append(request.clone()).await.ok();
     eventually("appends to continue", accepted).await;
     let log = fs::read_to_string(root.join("log")).expect("it is there");
-    assert!(log.contains("appends are rejected") && !log.contains("too little disk space:"));
+    assert!(log.contains("too little disk space for events") && !log.contains("reusable="));
 }
 
 #[tokio::test]

@@ -752,6 +752,10 @@ pub struct AppendEntriesResponse {
     /// The same for a quorum without the leader.
     #[prost(bool, tag = "171")]
     pub reaches_no_other_quorum: bool,
+    /// In the response to a heartbeat: whether the follower should not lead, because it lacks disk
+    /// space, or its disk or its state machine has stalled.
+    #[prost(bool, tag = "172")]
+    pub unfit: bool,
 }
 impl ::prost::Name for AppendEntriesResponse {
     const NAME: &'static str = "AppendEntriesResponse";

@@ -277,6 +277,12 @@ pub enum Planted {
     RecordChecksumIgnored,
     /// A leader whose disk is slow does not hand over.
     SlowLeaderStays,
+    /// A leader whose disk hangs does not hand over.
+    StalledLeaderStays,
+    /// A leader whose disk has stalled steps down, although no other member is better off.
+    StalledLeaderStepsDown,
+    /// A leader refuses writes because one member lacks disk space.
+    ShortMemberVetoes,
     /// The superblocks of a checkpoint are written before its segments are synced.
     CheckpointBeforeSync,
     /// The superblocks of a checkpoint are not synced.

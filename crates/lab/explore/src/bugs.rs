@@ -39,6 +39,8 @@ pub const BUGS: &[(Planted, Detection)] = &[
     (Planted::ReadJoinsEarlierRound, Violates("reads", "no-stale-read")),
     (Planted::ReadWithoutQuorum, Violates("reads", "no-stale-read")),
     (Planted::SlowLeaderStays, Liveness),
+    (Planted::StalledLeaderStays, Liveness),
+    (Planted::StalledLeaderStepsDown, Liveness),
     (Planted::SnapshotKeepsMembers, Violates("snapshot", "membership-as-applied")),
     (Planted::SnapshotKeepsSuffix, Violates("snapshot", "no-panic")),
     (Planted::UnverifiedVoteTrusted, Violates("lost-end", "leader-completeness")),

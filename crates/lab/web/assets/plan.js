@@ -17,6 +17,7 @@ export const FAULTS = {
   reorder: ['Reorder messages', share],
   delay: ['Delay messages', { up_to_ms: 200, for_ms: 2000 }],
   stall: ['Stall the disk', outage],
+  slow_sync: ['Slow the disk', { node: 0, sync_ms: 1600, for_ms: 5000 }],
   disk: ['Fail the disk', { node: 0, kind: 'sync', after: 0, for_ms: 2000 }],
   short: ['Short of disk space', outage],
   wipe: ['Wipe the disk', outage],

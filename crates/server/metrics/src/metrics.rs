@@ -324,12 +324,9 @@ impl Inner {
         let names = [
             ("disk_free_bytes", "Free space in the file system of the data directory"),
             ("disk_min_free_bytes", "Minimum free space; 0 disables the check"),
-            (
-                "disk_short",
-                "1 while free space is below the minimum and commands that need space are rejected",
-            ),
+            ("disk_short", "1 while free space is below the minimum"),
             ("disk_events_min_free_bytes", "Free space that events must leave"),
-            ("disk_rejects_events", "1 while this disk makes the cluster reject appends of events"),
+            ("disk_rejects_events", "1 while this voter's disk is too full for events"),
         ];
         for ((name, help), gauge) in names.into_iter().zip(self.disk.clone()) {
             self.registry.register(name, help, gauge);

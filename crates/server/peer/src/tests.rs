@@ -368,6 +368,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
         term: TERM,
         round: 1,
         clock: CLOCK,
+        unfit: false,
         damaged: false,
         reach: quorate_raft::Reach::WithLeader,
     });

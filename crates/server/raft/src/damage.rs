@@ -3,12 +3,10 @@
 //!
 //! An older copy of a log is a valid log, so a restarted member cannot know whether it still has what
 //! it acknowledged. Its log is *unverified* until a leader has brought it up to date (rule 34). The
-//! rules here only delay an election or move the leadership; they never permit what Raft forbids.
-
-use std::cmp::Reverse;
+//! rules here only delay an election; they never permit what Raft forbids.
 
 use crate::{
-    Raft, Reach, Ready, VoteRequest,
+    Raft, VoteRequest,
     quorum::{self, VoteResult},
     state::{Role, Verification},
 };
@@ -17,8 +15,6 @@ use quorate_types::{Duration, NodeId, plant};
 /// How long a pre-vote that depends on an unverified log waits for the voters that do not respond.
 /// Members that are started together come up within this time.
 const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The delay before a leader retries a transfer. Writes wait during a transfer.
-pub const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Raft {
     /// Whether this member may lack entries that it acknowledged before its restart.
@@ -84,32 +80,6 @@ impl Raft {
     /// others need not distinguish the two (rules 35 and 36).
     pub(crate) const fn is_damaged(&self) -> bool {
         self.damaged || self.apply_failed
-    }
-
-    /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
-    /// all committed entries (rule 35). Without one, it keeps leading.
-    pub(crate) fn transfer_if_damaged(&mut self, ready: &mut Ready) {
-        plant!(DamagedLeaderStays => return);
-        let Role::Leader(leading) = &self.role else { return };
-        if !self.is_damaged() || leading.transfer.is_some() || self.now < self.transfer_retry_at {
-            return;
-        }
-        let fit = leading.progress.iter().filter(|(id, member)| {
-            self.membership.voters.contains(id)
-                && member.intact
-                && member.reach != Reach::NoQuorum
-                && self.is_recent(member.contact)
-                && member.matched >= self.hard.commit
-        });
-        let best = fit.max_by_key(|(id, member)| (member.matched, member.contact, Reverse(**id)));
-        let Some((&target, _)) = best else { return };
-        self.transfer_retry_at = self.now.after(TRANSFER_RETRY_INTERVAL);
-        if self.apply_failed {
-            tracing::warn!(node = %self.config.id, to = %target, "this node cannot apply entries: transferring leadership");
-        } else {
-            tracing::warn!(node = %self.config.id, to = %target, "this node's data is damaged: transferring leadership");
-        }
-        self.begin_transfer(target, None, false, ready);
     }
 }
 

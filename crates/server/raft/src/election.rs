@@ -17,6 +17,11 @@ const EARLY_ATTEMPTS_MAX: u32 = 4;
 
 impl Raft {
     pub(crate) fn on_election_timeout(&mut self, ready: &mut Ready) {
+        if self.stalled && self.is_own_vote_pending() {
+            // Another campaign would only queue one more write behind this vote (rule 21).
+            self.await_own_vote();
+            return;
+        }
         // The votes are late, so the disks of other members may be slower than this one.
         self.syncs.not_elected(self.now);
         let (lost, attempts) = match &self.role {
@@ -193,24 +198,6 @@ impl Raft {
                 let contact = following.contact;
                 let timeout = self.draw_election_timeout();
                 self.deadline = contact.after(timeout).max(self.deadline);
-            }
-            _ => {}
-        }
-    }
-
-    /// The local disk stalled or recovered (rule 21).
-    pub(crate) fn on_disk_stalled(&mut self, stalled: bool, ready: &mut Ready) {
-        self.stalled = stalled;
-        self.syncs.stalled();
-        match (&mut self.role, stalled) {
-            (Role::Leader(_), true) => self.hand_over(ready),
-            (Role::Leader(leading), false) => {
-                if let Some(transfer) = &mut leading.transfer {
-                    transfer.step_down = false;
-                }
-            }
-            (Role::PreCandidate(_) | Role::Candidate(_), true) => {
-                self.become_follower(self.hard.term, None, ready);
             }
             _ => {}
         }

@@ -28,7 +28,6 @@ mod timing;
 mod transfer;
 
 pub use config::{Config, ConfigError};
-pub use damage::TRANSFER_RETRY_INTERVAL;
 pub use log::entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 pub use log::restored::{Restored, Stored};
 pub use message::{
@@ -42,3 +41,4 @@ pub use ready::{
 };
 pub use replication::stored::{Need, StoredRange};
 pub use state::Raft;
+pub use transfer::fitness::TRANSFER_RETRY_INTERVAL;

@@ -60,14 +60,18 @@ impl Raft {
         quorum::vote_result(&self.membership, |id| Some(counts(id))) == VoteResult::Won
     }
 
-    /// Whether entries have not reached a quorum for long, although enough other voters answer
-    /// heartbeats to elect a leader among themselves. Call it for each heartbeat.
+    /// Whether entries have not reached a quorum for long, although enough other voters are fit to
+    /// elect a leader among themselves. Call it for each heartbeat.
     pub(crate) fn cannot_replicate(&mut self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let own_id = self.config.id;
         let commit = self.hard.commit;
-        let responds =
-            |id| leading.progress.get(&id).is_some_and(|progress| self.is_recent(progress.contact));
+        let is_fit = |id| {
+            leading
+                .progress
+                .get(&id)
+                .is_some_and(|member| member.fit && self.is_recent(member.contact))
+        };
         let receives = |id| {
             leading.progress.get(&id).is_some_and(|member| {
                 member.matched > commit
@@ -77,7 +81,7 @@ impl Raft {
         };
         let is_stuck = commit < self.log.last_index()
             && !self.is_quorum(|id| id == own_id || receives(id))
-            && self.is_quorum(responds);
+            && self.is_quorum(is_fit);
         let since = is_stuck.then(|| leading.unreplicated_since.unwrap_or(self.now));
         if let Role::Leader(leading) = &mut self.role {
             leading.unreplicated_since = since;

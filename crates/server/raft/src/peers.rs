@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Raft, Reach, progress::ProgressState, state::Role};
+use crate::{Raft, Reach, progress::ProgressState, quorum, state::Role};
 use quorate_types::{LogIndex, NodeId};
 
 /// What a leader knows of another member.
@@ -42,10 +42,30 @@ impl Raft {
     /// Whether this node leads, and is a quorum with the members that respond and need no snapshot.
     #[must_use]
     pub fn has_quorum_without_snapshots(&self) -> bool {
+        self.reached_by_active_quorum(|_| ()).is_some()
+    }
+
+    /// The highest `value` that a quorum reaches, among this leader and the members that respond and
+    /// need no snapshot. `None` if those are no quorum, or if this member does not lead.
+    pub fn reached_by_active_quorum<T: Ord + Copy>(
+        &self,
+        value: impl Fn(NodeId) -> T,
+    ) -> Option<T> {
+        let Role::Leader(leading) = &self.role else { return None };
+        let active_value = |id| {
+            let responds =
+                leading.progress.get(&id).is_some_and(|peer| self.is_recent(peer.contact));
+            let is_active = id == self.config.id || (responds && !self.needs_snapshot(id));
+            is_active.then(|| value(id))
+        };
+        quorum::reached(&self.membership, active_value).flatten()
+    }
+
+    /// Whether this member leads, and another has reported no reason why it should not.
+    #[must_use]
+    pub fn is_peer_fit(&self, member: NodeId) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let responds =
-            |id| leading.progress.get(&id).is_some_and(|peer| self.is_recent(peer.contact));
-        self.is_quorum(|id| id == self.config.id || (responds(id) && !self.needs_snapshot(id)))
+        leading.progress.get(&member).is_some_and(|peer| peer.fit)
     }
 
     /// Whether a member has reported that it reaches no quorum.

@@ -22,6 +22,8 @@ pub(crate) struct Progress {
     matched_round: u64,
     /// Whether the member's last heartbeat response reported no damage.
     pub(crate) intact: bool,
+    /// Whether the same response reported no reason at all why the member should not lead.
+    pub(crate) fit: bool,
     /// The quorum that the member reaches, according to the same response.
     pub(crate) reach: Reach,
     /// The next index to send.
@@ -71,6 +73,7 @@ impl Progress {
             matched: LogIndex::ZERO,
             matched_round: 0,
             intact: false,
+            fit: false,
             reach: Reach::WithoutLeader,
             next,
             commit_sent: LogIndex::ZERO,

@@ -21,7 +21,7 @@ impl Raft {
         plant!(ReadJoinsEarlierRound if join_last_round(&mut leading.reads, ticket) => return);
         leading.reads.waiting.push(ticket);
         let idle = leading.reads.confirmed == self.round;
-        if idle && self.knows_commit() && !self.stalled {
+        if idle && self.knows_commit() {
             self.begin_round(ready);
         }
     }
@@ -96,7 +96,7 @@ impl Raft {
     /// Starts a round for the waiting reads if it can serve them.
     pub(crate) fn begin_queued_reads(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &self.role else { return };
-        if !leading.reads.waiting.is_empty() && self.leader_ready() && !self.stalled {
+        if !leading.reads.waiting.is_empty() && self.leader_ready() {
             self.begin_round(ready);
         }
     }

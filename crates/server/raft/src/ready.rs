@@ -129,8 +129,10 @@ pub enum Input {
         /// The membership in it.
         membership: Membership,
     },
-    /// Whether the local disk makes no durable progress.
+    /// Whether a write has waited for the local disk for long (rule 21).
     DiskStalled(bool),
+    /// Whether this member lacks disk space, or its state machine has stalled (rule 21).
+    Unfit(bool),
     /// Whether this member's data has failed a checksum or differs from that of the others.
     Damaged(bool),
     /// Whether the state machine has stopped at an entry that it cannot apply (rule 36).

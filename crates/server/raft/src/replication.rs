@@ -78,6 +78,7 @@ impl Raft {
             self.log.append(entry);
         }
         self.accepted.index = self.log.last_index();
+        self.syncs.appended(self.accepted.index, self.now);
     }
 
     pub(crate) fn on_append_response(
@@ -126,6 +127,7 @@ impl Raft {
                 && let Some(peer) = leading.progress.get_mut(&from)
             {
                 peer.intact = !response.damaged;
+                peer.fit = !response.damaged && !response.unfit;
                 peer.reach = response.reach;
             }
             self.confirm_rounds(ready);
@@ -150,13 +152,9 @@ impl Raft {
             }
             self.probe_stalled_members(ready);
             self.repeat_timeout_now();
-            self.transfer_if_damaged(ready);
+            self.transfer_if_unfit(ready);
             self.send_timeout_now_if_ready(ready);
-            // A leader with a stalled disk stops its heartbeats, so that the others elect a new one
-            // (rule 21).
-            if !self.stalled {
-                self.begin_round(ready);
-            }
+            self.begin_round(ready);
         }
         self.expire_transfer(ready);
     }
@@ -204,6 +202,7 @@ impl Raft {
             round: heartbeat.round,
             clock,
             damaged: self.is_damaged(),
+            unfit: self.unfit || self.stalled,
             reach: self.reach(),
         };
         ready.messages.push((from, Message::HeartbeatResponse(response)));

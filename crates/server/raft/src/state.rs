@@ -37,13 +37,15 @@ pub struct Raft {
     pub(crate) lost: BTreeMap<NodeId, Instant>,
     /// Members to which this one cannot send requests.
     pub(crate) unreachable: BTreeSet<NodeId>,
-    /// Whether the local disk makes no durable progress.
+    /// Whether a write has waited for the local disk for long.
     pub(crate) stalled: bool,
     /// Whether this member's data has failed a checksum or differs from that of the others.
     pub(crate) damaged: bool,
+    /// Whether this member lacks disk space, or its state machine has stalled.
+    pub(crate) unfit: bool,
     /// Whether its state machine has stopped at an entry that it cannot apply.
     pub(crate) apply_failed: bool,
-    /// A damaged leader does not retry a transfer before this time.
+    /// An unfit leader does not retry a transfer before this time.
     pub(crate) transfer_retry_at: Instant,
     pub(crate) verification: Verification,
     /// Whether the commit index in the last append was beyond its entries.

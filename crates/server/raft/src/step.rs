@@ -52,6 +52,7 @@ impl Raft {
             unreachable: BTreeSet::new(),
             stalled: false,
             damaged: false,
+            unfit: false,
             apply_failed: false,
             transfer_retry_at: now,
             verification: if restored.restarted {
@@ -107,6 +108,7 @@ impl Raft {
             }
             Input::DiskStalled(stalled) => self.on_disk_stalled(stalled, ready),
             Input::Damaged(damaged) => self.damaged = damaged,
+            Input::Unfit(unfit) => self.on_unfit(unfit, ready),
             Input::ApplyFailed(failed) => self.apply_failed = failed,
             Input::Tick => {}
         }
@@ -256,11 +258,10 @@ impl Raft {
     }
 
     fn on_persisted(&mut self, hard: HardMark, log: LogMark, ready: &mut Ready) {
-        self.syncs.ended(hard, log, self.now);
-        let held = self.durable_hard < self.hard_mark();
+        self.syncs.ended(hard, log, self.is_disk_outpaced(), self.now);
+        let was_vote_pending = self.is_own_vote_pending();
         self.durable_hard = self.durable_hard.max(hard);
-        let voted = self.hard.vote.is_some() && self.leader().is_none();
-        if held && voted && self.durable_hard >= self.hard_mark() {
+        if was_vote_pending && !self.is_own_vote_pending() {
             self.on_vote_durable();
         }
         // A late completion of an earlier leader's entries is ignored (rule 15). They may have been
@@ -268,9 +269,13 @@ impl Raft {
         if log.leader_term == self.accepted.leader_term {
             self.durable = self.durable.max(log.index.min(self.accepted.index));
         }
+        if self.durable < self.accepted.index {
+            // The disk continues with the writes that have waited for this sync.
+            self.syncs.began(self.hard_mark(), self.accepted, self.now);
+        }
         self.tally(ready);
         self.advance_commit(ready);
-        self.transfer_if_disk_slow(ready);
+        self.transfer_if_unfit(ready);
     }
 
     fn on_applied(&mut self, index: LogIndex, ready: &mut Ready) {

@@ -9,7 +9,8 @@ use quorate_types::{Duration, plant};
 
 /// The most syncs in an election: those of the candidate and of a voter.
 const SYNCS_PER_ELECTION: u32 = 2 * SYNCS_PER_VOTE;
-/// After this many election timeouts, a member stops waiting for its own vote to become durable.
+/// After this many election timeouts, a member stops waiting for its own vote to become durable,
+/// unless it knows that its disk is the cause.
 const OWN_VOTE_TIMEOUTS: u32 = 10;
 
 impl Raft {
@@ -39,6 +40,11 @@ impl Raft {
         } else {
             self.now.after(self.config.election_timeout_max.saturating_mul(OWN_VOTE_TIMEOUTS))
         };
+    }
+
+    /// Whether this member has voted in an open election, and the vote is not durable yet.
+    pub(crate) fn is_own_vote_pending(&self) -> bool {
+        self.hard.vote.is_some() && self.leader().is_none() && self.durable_hard < self.hard_mark()
     }
 
     /// This member's vote is durable and is sent now: the election must end before this deadline.

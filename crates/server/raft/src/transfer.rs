@@ -4,17 +4,16 @@
 //! Proposals are rejected during a transfer, so that the target can catch up; then the leader sends
 //! it TimeoutNow. Each request gets one outcome, even if this member no longer leads by then.
 
+pub(crate) mod fitness;
+
 use std::cmp::Reverse;
 
 use crate::{
     Message, Raft, Reach, ReadOutcome, Ready, Ticket, TimeoutNow, TransferOutcome,
-    progress::ProgressState,
+    progress::{Progress, ProgressState},
     state::{Handover, LeaderState, Role, Transfer},
 };
-use quorate_types::{Instant, LogIndex, NodeId, plant};
-
-/// A leader hands over after this many slow syncs in a row that the other members have outpaced.
-const OUTPACED_SYNCS_MAX: u32 = 3;
+use quorate_types::{Instant, LogIndex, NodeId};
 
 /// How well a voter is suited to lead next. The fields are compared in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +22,8 @@ struct TargetRank {
     is_independent: bool,
     /// The voter responds, and reaches a quorum.
     is_usable: bool,
+    /// The voter is usable, has all committed entries, and reports no reason not to lead.
+    is_fit: bool,
     matched: LogIndex,
     intact: bool,
     contact: Instant,
@@ -30,34 +31,10 @@ struct TargetRank {
 }
 
 impl Raft {
-    /// Whether this member's last sync took 250 ms or more.
+    /// Whether this member leads, and rejects proposals because it is handing over.
     #[must_use]
-    pub const fn last_sync_was_slow(&self) -> bool {
-        self.syncs.slow
-    }
-
-    /// A leader responds only after its own sync, so it hands over if its disk is much slower than
-    /// those of a quorum. If all disks are slow, it stays.
-    pub(crate) fn transfer_if_disk_slow(&mut self, ready: &mut Ready) {
-        plant!(SlowLeaderStays => return);
-        if self.syncs.outpaced >= OUTPACED_SYNCS_MAX
-            && let Some(target) = self.best_target(true)
-        {
-            self.syncs.outpaced = 0;
-            tracing::warn!(node = %self.config.id, "the log's disk is slow: transferring leadership");
-            self.begin_transfer(target, None, false, ready);
-        }
-    }
-
-    /// Whether this follower's disk works, it reaches a quorum, and it has all that its leader has
-    /// reported as committed.
-    #[must_use]
-    pub fn is_fit_to_lead(&self) -> bool {
-        !self.stalled
-            && !self.is_damaged()
-            && !self.is_lagging
-            && self.reach() != Reach::NoQuorum
-            && self.accepted.leader_term == self.hard.term
+    pub fn is_transferring(&self) -> bool {
+        matches!(&self.role, Role::Leader(leading) if leading.transfer.is_some())
     }
 
     pub(crate) fn on_transfer(
@@ -76,7 +53,7 @@ impl Raft {
             ready.transfers.push((ticket, TransferOutcome::Done { leader: own_id }));
             return;
         }
-        let target = target.or_else(|| self.best_target(false));
+        let target = target.or_else(|| self.best_target(|_| true));
         let Some(target) = target.filter(|&target| self.membership.is_voter(target)) else {
             ready.transfers.push((ticket, TransferOutcome::NotAVoter));
             return;
@@ -84,10 +61,10 @@ impl Raft {
         self.begin_transfer(target, Some(ticket), false, ready);
     }
 
-    /// Hands over because this member should not lead: to the voter with the longest log, or, if
-    /// there is none, by stepping down (rules 5 and 21).
+    /// Hands over because this member has lost its vote: to the voter with the longest log, or, if
+    /// there is none, by stepping down (rule 5).
     pub(crate) fn hand_over(&mut self, ready: &mut Ready) {
-        match self.best_target(true) {
+        match self.best_target(|rank| rank.is_usable) {
             Some(target) => self.begin_transfer(target, None, true, ready),
             None => self.become_follower(self.hard.term, None, ready),
         }
@@ -213,28 +190,34 @@ impl Raft {
         }
     }
 
-    /// The remaining voter with the highest [`TargetRank`].
-    fn best_target(&self, recent_only: bool) -> Option<NodeId> {
+    /// The best of the voters that are fit to lead.
+    pub(crate) fn fit_successor(&self) -> Option<NodeId> {
+        self.best_target(|rank| rank.is_fit)
+    }
+
+    /// The remaining voter with the highest [`TargetRank`] among those that qualify.
+    fn best_target(&self, qualifies: impl Fn(&TargetRank) -> bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
-        let voters = leading.progress.iter().filter_map(|(&id, progress)| {
-            let is_usable = progress.has_responded
-                && self.is_recent(progress.contact)
-                && progress.reach != Reach::NoQuorum;
-            let is_independent = is_usable
-                && progress.reach == Reach::WithoutLeader
-                && !matches!(progress.state, ProgressState::Snapshot { .. });
-            if !self.membership.voters.contains(&id) || (recent_only && !is_usable) {
-                return None;
-            }
-            Some(TargetRank {
-                is_independent,
-                is_usable,
-                matched: progress.matched,
-                intact: progress.intact,
-                contact: progress.contact,
-                id: Reverse(id),
-            })
-        });
-        voters.max().map(|rank| rank.id.0)
+        let voters = leading.progress.iter().filter(|(id, _)| self.membership.voters.contains(id));
+        let ranks = voters.map(|(&id, progress)| self.rank(id, progress));
+        ranks.filter(qualifies).max().map(|rank| rank.id.0)
+    }
+
+    fn rank(&self, id: NodeId, progress: &Progress) -> TargetRank {
+        let is_usable = progress.has_responded
+            && self.is_recent(progress.contact)
+            && progress.reach != Reach::NoQuorum;
+        let is_independent = is_usable
+            && progress.reach == Reach::WithoutLeader
+            && !matches!(progress.state, ProgressState::Snapshot { .. });
+        TargetRank {
+            is_independent,
+            is_usable,
+            is_fit: is_usable && progress.fit && progress.matched >= self.hard.commit,
+            matched: progress.matched,
+            intact: progress.intact,
+            contact: progress.contact,
+            id: Reverse(id),
+        }
     }
 }

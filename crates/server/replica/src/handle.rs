@@ -76,7 +76,6 @@ impl Handle {
     ) -> Result<Outcome, Refusal> {
         let shared = &self.shared;
         let tuning = &self.shared.tuning;
-        shared.space.admit(&op)?;
         shared.admit_keys(&op)?;
         let mut open = if may_wait(&op) {
             OpenCall::begin(shared, &shared.waiters, tuning.waiters_max)?

@@ -97,7 +97,7 @@ impl Replica {
             registered: recovered.registered,
             registration_proposed_at: Instant::ZERO,
             retry_at: Instant::FAR,
-            shortages: Shortages::default(),
+            shortages: Shortages::new(config.raft.id),
             leaving: WaiterReservations::default(),
             service: OutageState::default(),
             lag: Lag::default(),
@@ -253,7 +253,7 @@ impl Replica {
             }
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
             Event::Damaged(damaged) => self.on_alarm(now, damaged, jobs),
-            Event::DeletionLimit(limit) => self.shortages.own_deletion_limit = limit,
+            Event::DeletionLimit(limit) => self.shortages.own.deletion_limit = limit,
             Event::EventLimit(limit) => self.on_event_limit(now, limit),
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::AcceptClockJump => self.accept_clock_jump(now, jobs),
@@ -315,9 +315,8 @@ impl Replica {
         let before = core::mem::replace(&mut self.status, self.raft.status());
         jobs.role_changed = true;
         let leads = self.status.role == RoleKind::Leader;
-        self.shortages.is_caught_up |= leads;
-        if self.shortages.events.of(self.config.raft.id).is_some() {
-            // A new leader would otherwise accept any number of events until the next check.
+        if !self.shortages.is_empty() {
+            // A new leader would otherwise count on this disk until the next check.
             self.report_space(jobs);
         }
         if !leads || before.term != self.status.term {

@@ -21,7 +21,7 @@ pub struct Tuning {
     pub waiters_max: usize,
     /// How long a call waits for a leader before it is rejected.
     pub leader_wait_timeout: Duration,
-    /// How long a write to the log may take before this node stops leading.
+    /// How long a write to the log may wait before this node's disk counts as stalled.
     pub disk_stall_timeout: Duration,
     /// How long log time waits before it follows a jump of the clocks.
     pub clock_jump_delay: Duration,
@@ -33,8 +33,8 @@ pub struct Tuning {
     pub restore_revision_min: u64,
     /// The size of one segment of the log on disk, in bytes.
     pub segment_bytes: u64,
-    /// How many bytes must be free in the file system of the data directory for the cluster to
-    /// accept commands that need space; 0 disables the check.
+    /// How many bytes must be free in the file system of the data directory. The cluster accepts
+    /// commands that need space while a quorum has that much; 0 disables the check.
     pub min_free_disk: u64,
     /// New keys are rejected while the index of keys takes more bytes of memory; 0 is no limit.
     pub index_memory: u64,

@@ -4,7 +4,7 @@
 use crate::{
     plan::{
         DiskFault, Fault, FaultFamily, LEADER, Mounted, Plan, Settings, Timed, VERSION, contenders,
-        damage,
+        damage, disk_troubles,
         features::{Features, Workload},
         file::NODES_MAX,
         panics, rot,
@@ -36,7 +36,8 @@ pub fn draw(seed: u64) -> Plan {
     let nodes = [3, 3, 3, 3, 5, 5, 1, 2, 4][pick(&mut root.stream("nodes"), 9)];
     let features = Features::draw(nodes, &mut root.stream("features"));
     let mut settings = settings(seed, nodes, &features, &mut root.stream("settings"));
-    let has_slow_disks = slow_disks(&mut settings, &mut root.stream("slow disks"));
+    let has_slow_disks =
+        !features.disk_troubles && slow_disks(&mut settings, &mut root.stream("slow disks"));
     let faults = faults(&mut settings, &features, &root);
 
     // After a repair of log time, requests with ids from the wrong clocks may be applied again.
@@ -51,6 +52,9 @@ pub fn draw(seed: u64) -> Plan {
 
 /// Draws the faults in the order of time, and sets the clocks that they need.
 fn faults(settings: &mut Settings, features: &Features, root: &Rng) -> Vec<Timed> {
+    if features.disk_troubles {
+        return disk_troubles::draw(settings, &mut root.stream("disk troubles"));
+    }
     let families = families(&mut root.stream("families"));
     let mut faults = Vec::new();
     for &family in &families {
@@ -127,6 +131,9 @@ fn intents(
     if features.documents {
         intents.extend(publishers(&intents, settings, &mut root.stream("publishers")));
     }
+    if features.disk_troubles {
+        intents.extend(disk_troubles::writer(&intents, settings));
+    }
     if settings.has_application() {
         intents.truncate(INTENTS_BESIDE_APPLICATIONS);
     }
@@ -197,6 +204,7 @@ fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settin
         drift_ppm,
         skew_ms,
         deletion_limits: features.deletion_limits,
+        disk_troubles: features.disk_troubles,
         event_limits: features.event_limits,
         deltas: features.deltas,
         upgrades: features.upgrades,

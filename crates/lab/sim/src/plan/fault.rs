@@ -194,6 +194,15 @@ pub enum Fault {
         /// For how long.
         for_ms: u64,
     },
+    /// Each sync of the log takes long.
+    SlowSync {
+        /// The node.
+        node: u64,
+        /// The duration of a sync.
+        sync_ms: u32,
+        /// For how long.
+        for_ms: u64,
+    },
     /// The state machine stalls.
     SlowApply {
         /// The node.
@@ -368,6 +377,7 @@ impl Fault {
             "alarm",
             "disk",
             "stall",
+            "slow_sync",
             "slow_apply",
             "panic",
             "short",
@@ -412,6 +422,7 @@ impl Fault {
             | Self::Damage { for_ms, .. }
             | Self::Disk { for_ms, .. }
             | Self::Stall { for_ms, .. }
+            | Self::SlowSync { for_ms, .. }
             | Self::SlowApply { for_ms, .. }
             | Self::Panic { for_ms, .. }
             | Self::Short { for_ms, .. }
@@ -468,6 +479,7 @@ impl Fault {
             | Self::Alarm { node }
             | Self::Disk { node, .. }
             | Self::Stall { node, .. }
+            | Self::SlowSync { node, .. }
             | Self::SlowApply { node, .. }
             | Self::Panic { node, .. }
             | Self::Short { node, .. }

@@ -41,6 +41,7 @@ pub(super) struct Features {
     pub(super) documents: bool,
     pub(super) deletion_limits: bool,
     pub(super) deltas: bool,
+    pub(super) disk_troubles: bool,
     pub(super) event_limits: bool,
     pub(super) failing_loads: bool,
     pub(super) groups: bool,
@@ -73,7 +74,7 @@ impl Features {
         let rot = chance(15) && !file_damage;
         // A lease and a saga end with a deletion, which a limit may refuse until an operator compacts.
         let needs_deletions = matches!(workload, Workload::Leases | Workload::Transactions);
-        Self {
+        let mut features = Self {
             workload,
             member_changes,
             file_damage,
@@ -86,12 +87,18 @@ impl Features {
             documents: chance(25),
             deletion_limits: chance(10) && !needs_deletions,
             deltas: chance(70),
+            disk_troubles: false,
             event_limits: chance(50),
             failing_loads: chance(67) && workload == Workload::Shards,
             groups: chance(13) && !queries && (only_clients || workload == Workload::Leases),
             probes: chance(20) && only_clients,
             queries,
             upgrades,
-        }
+        };
+        // Progress is only owed while no other fault takes a member away.
+        let has_other_faults = restarts_nodes || file_damage || rot || features.panics;
+        features.disk_troubles = chance(40) && only_clients && nodes >= 3 && !has_other_faults;
+        features.event_limits &= !features.disk_troubles;
+        features
     }
 }

@@ -6,6 +6,7 @@
 
 mod contenders;
 mod damage;
+mod disk_troubles;
 mod draw;
 mod fault;
 mod features;
@@ -124,6 +125,9 @@ pub struct Settings {
     /// `leases` or `transactions`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub deletion_limits: bool,
+    /// Whether the only faults are troubles of disks that leave a quorum fit. Puts must then continue.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub disk_troubles: bool,
     /// Whether a shortage of disk space stops only events.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub event_limits: bool,

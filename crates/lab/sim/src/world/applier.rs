@@ -7,8 +7,8 @@ use crate::{
     invariants::{Broken, Checks, Probed},
     store::SimStore,
 };
-use quorate_proto::command::v1::{Outcome, command};
-use quorate_raft::{Entry, SendSnapshot};
+use quorate_proto::command::v1::Outcome;
+use quorate_raft::{Entry, RoleKind, SendSnapshot};
 use quorate_replica::{
     replica::{Event, Installed, Loaded},
     threads::complete::{self, Callers, ENTRIES_PER_BATCH, Learned, complete, feed_head, learn},
@@ -150,6 +150,11 @@ impl World {
         let head = applied.head.clone();
         let hash = process.store.hash();
         let view = View::new(process.store.readable());
+        if let Some(progress) = &mut self.progress
+            && process.replica.status().role == RoleKind::Leader
+        {
+            progress.leader_applied(entries);
+        }
         self.checks.like_shadows(node, &before, &applied, &view)?;
         self.checks.applied(node, &head, hash)?;
         self.checks.locks.changed(entries, &applied, &view)?;
@@ -338,12 +343,6 @@ impl World {
         self.transfer_ends(node, &transfer, true);
         self.serve_reads(node);
         Ok(())
-    }
-
-    /// Whether this node would refuse a command because of too little disk space.
-    pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
-        let is_short = self.now < self.nodes[node].short_until && !self.plan.settings.event_limits;
-        is_short && quorate_state_machine::policy(op).needs_space()
     }
 }
 

@@ -32,7 +32,7 @@ impl World {
         process.writing = Some(process.writes.drain(..).collect());
         let boot = Boot { node, count: process.boot };
         let span = Duration::from_micros(from + me.sync_rng.below(to - from + 1));
-        let at = self.now.after(span).max(me.stalled_until);
+        let at = self.now.after(span + me.slow_sync).max(me.stalled_until);
         self.at(at, WorldEvent::Synced { boot });
     }
 

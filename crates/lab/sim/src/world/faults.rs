@@ -68,6 +68,11 @@ impl World {
             Fault::Pause { node, for_ms } => self.pause_node(index(node), for_ms),
             Fault::Disk { node, kind, after, .. } => self.fail_disk(index(node), kind, after),
             Fault::Stall { node, for_ms } => self.stall_disk(index(node), for_ms),
+            Fault::SlowSync { node, sync_ms, .. } => {
+                self.nodes[index(node)].slow_sync = Duration::from_millis(sync_ms.into());
+                self.note(Some(index(node)), &format!("its syncs take {sync_ms} ms"));
+                true
+            }
             Fault::SlowApply { node, for_ms } => self.slow_down_applier(index(node), for_ms),
             Fault::Short { node, for_ms } => self.run_low_on_space(index(node), for_ms),
             Fault::Partition { ref side, silent, .. } => self.partition_network(side, silent),
@@ -189,6 +194,7 @@ impl World {
                 self.nodes[node].store.files.heal();
                 self.after(Duration::ZERO, WorldEvent::Start { node });
             }
+            Fault::SlowSync { node, .. } => self.nodes[index(node)].slow_sync = Duration::ZERO,
             Fault::Panic { node, .. } => self.correct_program(index(node)),
             Fault::Short { node, .. } => self.check_disk_space(index(node)),
             Fault::Partition { side, .. } => {
@@ -214,11 +220,13 @@ impl World {
     /// Ends all active faults.
     pub(super) fn end_faults(&mut self) {
         self.mend();
+        self.progress = None;
         for node in 0..self.nodes.len() {
             let me = &mut self.nodes[node];
             me.files.heal();
             me.store.files.heal();
             me.stalled_until = Instant::ZERO;
+            me.slow_sync = Duration::ZERO;
             me.slow_until = Instant::ZERO;
             me.short_until = Instant::ZERO;
             self.correct_program(node);

@@ -15,6 +15,7 @@ mod links;
 mod net;
 mod node;
 mod panics;
+mod progress;
 mod remedies;
 mod repair;
 mod service;
@@ -37,6 +38,7 @@ pub(crate) use self::state::World;
 use self::{
     links::Net,
     node::Node,
+    progress::Progress,
     state::{LeaseCalls, Phase, TenantCalls, WorldEvent},
 };
 use actors::{clients::Clients, owners::Analyst, promises::Promises, streams::Readers};
@@ -60,6 +62,7 @@ impl World {
             recorder: Recorder::new(format!("simulation of seed {}", plan.settings.seed))
                 .compacting(),
             checks: Checks::new(plan.settings.founding_nodes()),
+            progress: plan.settings.disk_troubles.then(Progress::default),
             speeds: Speeds::of(&plan.settings.drift_ppm),
             promises: Promises::new(&plan.settings),
             analyst: plan.settings.queries.then(|| Analyst {

@@ -22,7 +22,7 @@ use quorate_replica::{
 use quorate_state_machine::{Machine, MachineConfig, PlantedPanic};
 use quorate_storage::{Disks, Wal, WalOptions};
 use quorate_store::{Damage, files::MemoryFiles};
-use quorate_types::{ClusterId, Incarnation, Instant, LogIndex, NodeId, Rng};
+use quorate_types::{ClusterId, Duration, Incarnation, Instant, LogIndex, NodeId, Rng};
 
 use super::{
     actors::{clients::Attempt, owners::Owners},
@@ -94,6 +94,8 @@ pub(super) struct Node {
     pub(super) listed: Option<BTreeSet<NodeId>>,
     pub(super) paused_until: Option<Instant>,
     pub(super) stalled_until: Instant,
+    /// The time that a fault adds to each sync of the log.
+    pub(super) slow_sync: Duration,
     pub(super) slow_until: Instant,
     pub(super) short_until: Instant,
 }
@@ -258,6 +260,7 @@ impl Node {
             listed: None,
             paused_until: None,
             stalled_until: Instant::ZERO,
+            slow_sync: Duration::ZERO,
             slow_until: Instant::ZERO,
             short_until: Instant::ZERO,
             wake_rng: rng.stream("wake"),

@@ -25,6 +25,7 @@ use super::{
     },
     links::{Net, Packet},
     node::{Boot, Node, Persist},
+    progress::Progress,
 };
 
 /// A scheduled event.
@@ -143,6 +144,8 @@ pub(crate) struct World {
     pub(super) readers: Readers,
     pub(super) recorder: Recorder,
     pub(super) checks: Checks,
+    /// Set while the disks of a plan with `disk_troubles` have them.
+    pub(super) progress: Option<Progress>,
     /// The speeds of the nodes' monotonic clocks.
     pub(super) speeds: Speeds,
     pub(super) promises: Promises,

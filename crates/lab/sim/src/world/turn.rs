@@ -20,7 +20,7 @@ use super::{
 
 /// The maximum sleep of a driver.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
-/// After this time with a stalled disk, a node stops being the leader.
+/// A disk counts as stalled once a write has waited this long.
 const DISK_STALL: Duration = Duration::from_secs(2);
 
 /// The space for deletions of keys on a disk that is nearly full, in bytes: enough for three keys.

@@ -100,6 +100,7 @@ families! {
     contenders: |plan| has_intent(plan, |intent| matches!(intent, Intent::Contend { .. }));
     deletion_limits: |plan| plan.settings.deletion_limits && has_short_disk(plan);
     deltas: |plan| plan.settings.deltas;
+    disk_troubles: |plan| plan.settings.disk_troubles;
     documents: |plan| has_intent(plan, |intent| matches!(intent, Intent::Configure { .. }));
     failing_loads: |plan| plan.settings.failing_loads;
     forgotten_requests: |plan| plan.settings.remembered_requests > 0;

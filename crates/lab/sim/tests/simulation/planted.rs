@@ -240,6 +240,13 @@ planted! {
 }
 
 planted! {
+    in plans::disk_troubles;
+    a_short_member_that_stops_all_writes: ShortMemberVetoes by "fit-quorum-serves";
+    a_leader_that_stays_on_a_hanging_disk: StalledLeaderStays by "fit-quorum-serves";
+    a_leader_that_steps_down_among_slow_disks: StalledLeaderStepsDown by "fit-quorum-serves";
+}
+
+planted! {
     in plans::short_disks;
     a_batch_that_drops_a_report: BatchDropsSpace by "forwards-are-whole";
 }

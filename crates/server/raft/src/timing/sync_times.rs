@@ -26,8 +26,10 @@ struct MeasuredWrite {
 pub(crate) struct SyncTimes {
     measured_write: Option<MeasuredWrite>,
     own: Duration,
-    /// How long the others took to commit the write that is being measured.
-    committed_after: Option<Duration>,
+    /// The entry of this leader whose commit is being measured, and when it was appended.
+    measured_commit: Option<(LogIndex, Instant)>,
+    /// How long the last measured commit took.
+    commit_time: Duration,
     /// Whether the last sync was slow or has stalled.
     pub(crate) slow: bool,
     /// How many slow syncs in a row the others have outpaced.
@@ -44,36 +46,38 @@ impl SyncTimes {
     }
 
     /// The disk has reached these marks. A slower sync counts at once, faster ones gradually.
-    pub(crate) fn ended(&mut self, hard: HardMark, log: LogMark, now: Instant) {
+    pub(crate) fn ended(&mut self, hard: HardMark, log: LogMark, is_outpaced: bool, now: Instant) {
         let done = self.measured_write.take_if(|write| write.hard <= hard && write.log <= log);
         if let Some(write) = done {
             let span = now.since(write.began).min(SYNC_MAX);
             self.own = span.max((span + self.own) / 2);
             self.slow = span >= SLOW_SYNC_THRESHOLD;
-            let late =
-                self.committed_after.take().is_some_and(|others| others * OUTPACED_FACTOR < span);
-            self.outpaced = if self.slow && late { self.outpaced + 1 } else { 0 };
+            self.outpaced = if self.slow && is_outpaced { self.outpaced + 1 } else { 0 };
         }
     }
 
-    /// This member leads, and has committed up to `index`.
-    pub(crate) fn committed(&mut self, index: LogIndex, now: Instant) {
-        if let Some(write) = self.measured_write
-            && write.log.index <= index
-        {
-            self.committed_after.get_or_insert(now.since(write.began));
+    /// This member leads, and has appended an entry. Only one commit is measured at a time.
+    pub(crate) fn appended(&mut self, index: LogIndex, now: Instant) {
+        self.measured_commit.get_or_insert((index, now));
+    }
+
+    /// This member leads, and has committed up to `commit`.
+    pub(crate) fn committed(&mut self, commit: LogIndex, now: Instant) {
+        if let Some((_, appended)) = self.measured_commit.take_if(|(index, _)| *index <= commit) {
+            self.commit_time = now.since(appended);
         }
     }
 
-    /// The disk stalled, so this measurement would not be typical.
-    pub(crate) const fn stalled(&mut self) {
-        self.measured_write = None;
-        self.committed_after = None;
-        self.slow = true;
+    /// Whether the others have committed a write that this leader's disk still holds, and commit
+    /// several times as fast.
+    pub(crate) fn is_outpaced(&self, commit: LogIndex, now: Instant) -> bool {
+        let Some(write) = self.measured_write else { return false };
+        write.log.index <= commit && self.commit_time * OUTPACED_FACTOR < now.since(write.began)
     }
 
     /// The election in which this member voted has a winner.
     pub(crate) fn elected(&mut self, now: Instant) {
+        self.measured_commit = None;
         if let Some(voted) = self.voted.take() {
             self.others = (now.since(voted) / SYNCS_PER_VOTE).min(SYNC_MAX);
         }

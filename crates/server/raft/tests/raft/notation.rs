@@ -93,6 +93,7 @@ pub(crate) fn heartbeat_response(term: u64, round: u64) -> Message {
         term: t(term),
         round,
         clock: LogTime::ZERO,
+        unfit: false,
         damaged: false,
         reach: Default::default(),
     })

@@ -230,51 +230,6 @@ fn rule_19_a_proposal_to_another_leader_than_expected_is_certainly_not_made() {
 }
 
 #[test]
-fn rule_21_a_leader_whose_disk_stands_falls_silent_and_hands_over() {
-    let mut network = Network::new(3);
-    network.elect(1);
-    network.disk_stands.insert(n(1));
-    network.propose(1, "a");
-    network.settle();
-    network.step(1, Input::DiskStalled(true));
-    network.run(ms(30));
-    let leader = network.leader().expect("the best of the others was told");
-    assert_ne!(leader, 1, "nobody waited for a silence");
-    // It holds its vote back: its disk stands. The others do without.
-    network.run(ms(200));
-    assert_eq!(network.role(1), RoleKind::Follower);
-    network.propose(leader, "b");
-    network.run(ms(200));
-    assert_eq!(network.applied(leader), ["a", "b"]);
-}
-
-#[test]
-fn rule_21_without_anyone_to_hand_over_to_it_steps_down_and_does_not_campaign() {
-    let mut network = Network::new(3);
-    network.elect(1);
-    network.isolate(1);
-    network.run(ms(590));
-    network.step(1, Input::DiskStalled(true));
-    let heartbeats = network.sent(1).len();
-    network.run(ms(700));
-    assert_eq!(network.role(1), RoleKind::Follower, "{heartbeats} messages before");
-    network.run(ms(2_000));
-    assert_eq!(network.role(1), RoleKind::Follower);
-    network.step(1, Input::DiskStalled(false));
-    network.run(ms(700));
-    assert_eq!(network.role(1), RoleKind::PreCandidate);
-
-    let mut alone = Network::new(1);
-    alone.elect(1);
-    alone.step(1, Input::DiskStalled(true));
-    assert_eq!(alone.role(1), RoleKind::Follower);
-    alone.run(ms(2_000));
-    assert_eq!(alone.role(1), RoleKind::Follower);
-    alone.step(1, Input::DiskStalled(false));
-    alone.await_leader();
-}
-
-#[test]
 fn rule_22_a_lost_probe_is_sent_again() {
     let mut network = Network::new(3);
     network.elect(1);

@@ -1,4 +1,4 @@
-//! Measures how long the log's disk takes. A leader whose disk makes no progress stops leading.
+//! Measures how long writes wait for the log's disk, so that a leader whose disk hangs can hand over.
 //!
 //! It counts writes that were handed out and not synced yet, and never accesses a disk.
 

@@ -17,13 +17,14 @@ use prost::Message as _;
 
 use arc_swap::ArcSwapOption;
 
-use crate::limits::event_space::{EventLimit, EventLimits, REPORT_TTL};
+use crate::limits::event_space::{EventLimit, EventLimits, REPORT_TTL, SPACE_FACTOR};
 use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
 };
+use quorate_raft::{Entry, LogMark, Payload, Raft};
 use quorate_state_machine::{Disk, limit_deletion, policy};
-use quorate_types::{Duration, Instant, NodeId};
+use quorate_types::{Duration, Instant, NodeId, plant};
 
 /// The interval for measuring the free space in the state's file while that matters. Measuring
 /// persists the state, and merges what frees space.
@@ -42,6 +43,9 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 const COORDINATION_BYTES_MIN: u64 = 64 << 20;
 /// Until events are rejected they may take this much between two checks, or they would only slow down.
 const EVENT_SPARE_BYTES_MIN: u64 = 4 << 20;
+
+/// The log and the state have each reserved this much, which no other program can take.
+const PREALLOCATED_BYTES: u64 = 16 << 20;
 
 /// A disk with too little free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,10 +79,10 @@ impl Shortage {
     /// The refusal for commands that need space.
     pub(crate) fn refusal(&self) -> Refusal {
         let message = format!(
-            "node {} has {} bytes left on its disk and needs {}: trim or delete streams, delete \
-             keys and run `quorate kv compact` with the revision of the deletion, delete \
-             documents or instances and run `quorate cluster compact`, or free disk space there; \
-             reads, renewals and deletions still work",
+            "node {} has {} bytes left on its disk and needs {}, and no quorum has space without \
+             it: trim or delete streams, delete keys and run `quorate kv compact` with the \
+             revision of the deletion, delete documents or instances and run `quorate cluster \
+             compact`, or free disk space there; reads, renewals and deletions still work",
             self.node,
             self.free.saturating_add(self.reusable),
             self.needed
@@ -91,64 +95,165 @@ impl Shortage {
     }
 }
 
-/// The nodes with too little disk space.
-#[derive(Debug, Default)]
+/// What a short member may still store of entries that need space.
+///
+/// The member goes on until a quarter of its reserve is left, because a quorum may need it. Even on a
+/// disk without a free byte it takes a few entries, which the leader has proposed before it knew.
+#[derive(Debug)]
+pub(crate) struct Allowance {
+    bytes: u64,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Self { bytes: u64::MAX }
+    }
+}
+
+impl Allowance {
+    /// Follows a check of the disk.
+    pub(crate) fn renew(&mut self, shortage: Option<Shortage>) {
+        let Some(Shortage { free, needed, .. }) = shortage else {
+            *self = Self::default();
+            return;
+        };
+        let in_reserve = free.saturating_sub(needed / 4);
+        let preallocated = self.bytes.min(PREALLOCATED_BYTES).min(needed / 2);
+        self.bytes = in_reserve.max(preallocated);
+    }
+
+    pub(crate) const fn is_used_up(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Takes the space for an entry, and returns whether it may be stored.
+    pub(crate) fn take(&mut self, entry: &Entry) -> bool {
+        if self.is_used_up() {
+            return false;
+        }
+        self.bytes = self.bytes.saturating_sub(entry.payload.len() as u64 * SPACE_FACTOR);
+        true
+    }
+}
+
+/// Whether an entry is of a kind that a leader refuses, at the latest, during a severe shortage.
+pub(crate) fn adds_data(entry: &Entry) -> bool {
+    let Payload::Command(command) = &entry.payload else { return false };
+    let Ok(Command { op: Some(op), .. }) = Command::decode(command.clone()) else { return false };
+    match policy(&op).disk {
+        Disk::AddsEvents | Disk::NeedsSpace | Disk::UsesReserve => true,
+        Disk::AuditedRemoval | Disk::Unrestricted => false,
+    }
+}
+
+/// The last check of a member's disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SpaceReport {
+    pub(crate) shortage: Option<Shortage>,
+    /// The space that deletions of keys may take, in bytes; `None` is no limit.
+    pub(crate) deletion_limit: Option<u64>,
+}
+
+impl SpaceReport {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.shortage.is_none() && self.deletion_limit.is_none()
+    }
+}
+
+/// The disks that are nearly full: this node's and, on a leader, those of the other voters.
+#[derive(Debug)]
 pub(crate) struct Shortages {
-    pub(crate) own: Option<Shortage>,
-    /// The reports of other nodes, and when they arrived.
-    pub(crate) reports: BTreeMap<NodeId, (Shortage, Instant)>,
-    /// The space that deletions of keys may take on this node's disk, in bytes; `None` is no limit.
-    pub(crate) own_deletion_limit: Option<u64>,
-    /// The deletion limits of other nodes, and when they were reported.
-    pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
+    own_id: NodeId,
+    pub(crate) own: SpaceReport,
+    /// The reports of other nodes that are not empty, and when they arrived.
+    reports: BTreeMap<NodeId, (SpaceReport, Instant)>,
     pub(crate) events: EventLimits,
-    /// Whether this node had all committed entries after the leader's last append.
-    pub(crate) is_caught_up: bool,
-    /// The bytes of entries that this node has accepted while it lacked disk space and lagged.
-    pub(crate) caught_up_bytes: usize,
-    /// How much of its reserve this node may use until the next check of the disk, in bytes.
-    pub(crate) reserve_bytes: u64,
-    /// Whether this node has used its reserve to catch up during this shortage.
-    pub(crate) uses_reserve: bool,
+    pub(crate) allowance: Allowance,
+    /// The end of this node's log when it last had no space for a leader's next entry.
+    pub(crate) stopped_at: Option<LogMark>,
 }
 
 impl Shortages {
-    fn all(&self) -> impl Iterator<Item = &Shortage> {
-        self.own.iter().chain(self.reports.values().map(|(shortage, _)| shortage))
+    pub(crate) fn new(own_id: NodeId) -> Self {
+        Self {
+            own_id,
+            own: SpaceReport::default(),
+            reports: BTreeMap::new(),
+            events: EventLimits::default(),
+            allowance: Allowance::default(),
+            stopped_at: None,
+        }
     }
 
-    /// The refusal for a command that needs space while any node has too little. Otherwise its events
-    /// count as proposed.
-    pub(crate) fn refuse(&mut self, command: &Bytes) -> Option<Refusal> {
-        if self.all().next().is_none() && self.events.is_empty() {
+    pub(crate) fn of(&self, node: NodeId) -> SpaceReport {
+        if node == self.own_id {
+            return self.own;
+        }
+        self.reports.get(&node).map(|(report, _)| *report).unwrap_or_default()
+    }
+
+    pub(crate) fn report(&mut self, node: NodeId, at: Instant, report: SpaceReport) {
+        if report.is_empty() {
+            self.reports.remove(&node);
+        } else {
+            self.reports.insert(node, (report, at));
+        }
+    }
+
+    /// Removes the reports that were not repeated in time.
+    pub(crate) fn expire_reports(&mut self, now: Instant) {
+        self.reports.retain(|_, (_, at)| now < at.after(REPORT_TTL));
+    }
+
+    /// Whether every disk has plenty of space, as far as this node knows.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.own.is_empty() && self.reports.is_empty() && self.events.is_empty()
+    }
+
+    /// The leader's refusal of a command for which no quorum has space. Otherwise its events count as
+    /// proposed.
+    pub(crate) fn refuse(&mut self, command: &Bytes, raft: &Raft) -> Option<Refusal> {
+        if self.is_empty() {
             return None;
         }
         let op = Command::decode(command.clone()).ok()?.op?;
-        let short = self.all().find(|shortage| shortage.rejects(&op)).map(Shortage::refusal);
-        if short.is_none() && policy(&op).adds_events() {
-            return self.events.take(command.len()).err();
+        let obstacle = |node| self.of(node).shortage.filter(|shortage| shortage.rejects(&op));
+        let decisive = self.decisive_member(raft, |node| obstacle(node).is_none());
+        plant!(ShortMemberVetoes => let decisive = *self.reports.keys().next().unwrap_or(&decisive));
+        if let Some(shortage) = obstacle(decisive) {
+            return Some(shortage.refusal());
         }
-        short
+        // During a transfer the core holds the command back, and the next leader gets it.
+        if obstacle(self.own_id).is_some() && !raft.is_transferring() {
+            let message = "the leader lacks disk space, and waits to hand over: try again";
+            return Some(refusal(Reason::Overloaded, message).with("node_id", self.own_id));
+        }
+        if policy(&op).adds_events() {
+            let decisive = self.decisive_member(raft, |node| self.events.space_of(node));
+            return self.events.take(command.len(), decisive).err();
+        }
+        None
     }
 
-    /// The command to propose: with the lowest limit of all nodes, if it deletes keys.
-    pub(crate) fn limited(&self, command: Bytes) -> Bytes {
-        let limits = self.deletion_limits.values().map(|(limit, _)| *limit);
-        let limited = limits.chain(self.own_deletion_limit).min().and_then(|limit| {
+    /// The command to propose: with the highest limit that a quorum allows, if it deletes keys.
+    pub(crate) fn limited(&self, command: Bytes, raft: &Raft) -> Bytes {
+        if self.is_empty() {
+            return command;
+        }
+        let limit_of = |node| self.of(node).deletion_limit;
+        let decisive = self.decisive_member(raft, |node| limit_of(node).unwrap_or(u64::MAX));
+        let limited = limit_of(decisive).and_then(|limit| {
             let command = Command::decode(command.clone()).ok()?;
             Some(Command { op: Some(limit_deletion(command.op?, limit)?), ..command })
         });
         limited.map_or(command, |limited| limited.encode_to_vec().into())
     }
 
-    /// Removes the reports that were not repeated in time.
-    pub(crate) fn expire_reports(&mut self, now: Instant) {
-        if !self.reports.is_empty() {
-            self.reports.retain(|_, (_, at)| now < at.after(REPORT_TTL));
-        }
-        if !self.deletion_limits.is_empty() {
-            self.deletion_limits.retain(|_, (_, at)| now < at.after(REPORT_TTL));
-        }
+    /// The member with the least `space` in the quorum that has the most. Without any quorum nothing
+    /// commits, and only the leader's own disk is at stake.
+    fn decisive_member<T: Ord + Copy>(&self, raft: &Raft, space: impl Fn(NodeId) -> T) -> NodeId {
+        let reached = raft.reached_by_active_quorum(|node| (space(node), node));
+        reached.map_or(self.own_id, |(_, node)| node)
     }
 }
 
@@ -161,8 +266,8 @@ pub(crate) struct SpaceStatus {
     pub(crate) rejects_events: AtomicBool,
     /// The free space that events must leave, in bytes.
     pub(crate) events_need: AtomicU64,
-    /// Whether the node is catching up or has no vote.
-    catching_up: AtomicBool,
+    /// Whether the node stores no more entries until it has space.
+    is_waiting: AtomicBool,
     /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
     pub(crate) snapshot_needs: AtomicU64,
     /// The largest state that a successor on an empty disk of this size could receive, in bytes.
@@ -177,8 +282,8 @@ impl SpaceStatus {
         self.free.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_catching_up(&self, catching_up: bool) {
-        self.catching_up.store(catching_up, Ordering::Relaxed);
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        self.is_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
     /// The shortage, if there is one.
@@ -188,27 +293,10 @@ impl SpaceStatus {
 
     /// The free space that the node waits for in order to catch up, in bytes; 0 if it does not wait.
     pub(crate) fn catch_up_needs(&self) -> u64 {
-        let shortage =
-            if self.catching_up.load(Ordering::Relaxed) { self.shortage() } else { None };
+        let shortage = if self.is_waiting.load(Ordering::Relaxed) { self.shortage() } else { None };
         let log =
             shortage.map_or(0, |short| short.needed.saturating_add(clear_margin(short.needed)));
         log.max(self.snapshot_needs.load(Ordering::Relaxed))
-    }
-
-    /// Rejects a command that needs space during a shortage. A node that waits for space would
-    /// never apply a command, so it sends all callers to other nodes.
-    ///
-    /// # Errors
-    /// `NO_SPACE`, or a refusal that redirects the caller.
-    pub(crate) fn admit(&self, op: &command::Op) -> Result<(), Refusal> {
-        if self.catch_up_needs() > 0 {
-            let message = "this node is behind and waits for disk space: use another node";
-            return Err(refusal(Reason::NoQuorum, message));
-        }
-        match &*self.shortage.load() {
-            Some(shortage) if shortage.rejects(op) => Err(shortage.refusal()),
-            _ => Ok(()),
-        }
     }
 
     pub(crate) fn admit_reserve(&self) -> Result<(), Refusal> {

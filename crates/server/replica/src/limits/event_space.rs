@@ -1,8 +1,8 @@
 //! How much of the voters' disks events may still take, so that they leave space for coordination.
 //!
 //! A voter whose disk nears that point reports its spare bytes every second. Between two reports the leader
-//! subtracts what it proposes, so no burst can pass the point by more than a few commands. It ignores more
-//! spare bytes while the voter lacks entries that the report should have counted (decision 67).
+//! subtracts what it proposes, so no burst takes a quorum past the point by more than a few commands. It
+//! ignores more spare bytes while the voter lacks entries that the report should have counted (decision 67).
 
 use std::collections::BTreeMap;
 
@@ -83,15 +83,21 @@ impl EventLimits {
         });
     }
 
-    /// Takes the space for a command of this many bytes that adds events. It may be more than is left, so
-    /// that no command is too large.
+    /// What events may take of a node's disk: until its next report, and then according to its last.
+    pub(crate) fn space_of(&self, node: NodeId) -> (u64, u64) {
+        self.0.get(&node).map_or((u64::MAX, u64::MAX), |report| (report.left, report.limit.spare))
+    }
+
+    /// Takes the space for a command of this many bytes that adds events, if the `decisive` node has any
+    /// left. It may be more than is left, so that no command is too large.
     ///
     /// # Errors
     /// `NO_SPACE`; `OVERLOADED` if only the next report can show whether there is space.
-    pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let fullest = self.0.iter().min_by_key(|(_, report)| (report.left, report.limit.spare));
-        if let Some((&node, report)) = fullest.filter(|(_, report)| report.left == 0) {
-            return Err(report.limit.refusal(node));
+    pub(crate) fn take(&mut self, bytes: usize, decisive: NodeId) -> Result<(), Refusal> {
+        if let Some(report) = self.0.get(&decisive)
+            && report.left == 0
+        {
+            return Err(report.limit.refusal(decisive));
         }
         for report in self.0.values_mut() {
             report.left = report.left.saturating_sub(bytes as u64 * SPACE_FACTOR);
@@ -110,7 +116,8 @@ impl EventLimit {
         }
         let message = format!(
             "the disk of node {node} is full for events, which must leave {} bytes for locks, sessions and \
-             keys: give topics and streams a retention, trim or delete them, or free disk space there",
+             keys, and no quorum has space without it: give topics and streams a retention, trim or \
+             delete them, or free disk space there",
             self.needed
         );
         refusal(Reason::NoSpace, message).with("node_id", node).with("reserved_bytes", self.needed)
@@ -127,8 +134,8 @@ mod tests {
         let mut accepted = |spare, stored, last| {
             let limit = Some(EventLimit { needed: 1, spare });
             limits.report(node, Instant::ZERO, limit, LogIndex::new(stored), LogIndex::new(last));
-            let count = (0..100).take_while(|_| limits.take(100).is_ok()).count();
-            (count, limits.take(0).expect_err("nothing is left").reason())
+            let count = (0..100).take_while(|_| limits.take(100, node).is_ok()).count();
+            (count, limits.take(0, node).expect_err("nothing is left").reason())
         };
         assert_eq!(accepted(4_000, 5, 5), (10, Reason::Overloaded));
         assert_eq!(accepted(2_000, 5, 15), (5, Reason::Overloaded));

@@ -23,7 +23,7 @@ impl Replica {
         if term != self.batch.term || self.batch.bytes >= BATCH_BYTES {
             self.propose_batch(now, time, jobs);
         }
-        let command = self.shortages.limited(command);
+        let command = self.shortages.limited(command, &self.raft);
         let ticket = self.ticket(route);
         assert!(self.batch.commands.is_empty() || self.batch.term == term, "a batch has one term");
         self.batch.term = term;

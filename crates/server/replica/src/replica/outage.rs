@@ -110,6 +110,7 @@ impl Replica {
         limit: Duration,
         cannot_commit: bool,
     ) -> Option<Outage> {
+        let waits_for_space = self.waits_for_space();
         let raft = &self.config.raft;
         let service = &mut self.service;
         service.leaderless_since =
@@ -123,13 +124,15 @@ impl Replica {
         // A leader whose state machine has stalled hands over instead (`periodic.rs`).
         let is_stalled = self.status.leader != Some(raft.id)
             && service.behind.is_some_and(|(since, _)| is_lasting(since));
+        // A member that waits for space knows at once that it will not catch up.
+        let is_left_behind = waits_for_space && self.raft.last_index() < self.raft.known_commit();
         let outage = if service.leaderless_since.is_some_and(|since| now.since(since) >= limit) {
             Some(Outage::NoLeader)
         } else if service.unheard_since.is_some_and(is_lasting) {
             Some(Outage::Unheard)
         } else if cannot_commit {
             Some(Outage::CannotCommit)
-        } else if is_stalled {
+        } else if is_stalled || is_left_behind {
             Some(Outage::Stalled)
         } else if service.far_behind_since.is_some_and(is_lasting) {
             Some(Outage::FarBehind)

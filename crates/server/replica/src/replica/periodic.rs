@@ -11,7 +11,7 @@ use quorate_proto::command::v1::{
     AdvanceTime, CheckpointSessions, Command, ExpireSessions, ExpiredSession, FoundCluster,
     SessionCheckpoint, command,
 };
-use quorate_raft::{Input, RoleKind};
+use quorate_raft::{Input, RoleKind, TRANSFER_RETRY_INTERVAL};
 use quorate_types::{Duration, Instant, LogTime};
 
 /// The interval for renewing a parked waiter's session; well below the session's TTL.
@@ -38,7 +38,7 @@ impl Replica {
         self.end_reservations(now);
         self.renew_parked_sessions(now, jobs);
         self.propose_registration(now, time, jobs);
-        self.check_applier_stall(now, jobs);
+        self.check_fitness(now, jobs);
         self.check_learner(now, jobs);
         self.update_lag(now);
         self.follow_roster(now, time, jobs);
@@ -77,25 +77,39 @@ impl Replica {
         let since = self.service.far_behind_since.unwrap_or(now);
         self.service.far_behind_since = (is_far && leader != self.config.raft.id).then_some(since);
         let is_stalled = self.service.outage.is_some() && !self.has_failed();
-        self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
+        self.is_far_behind =
+            (is_far || is_stalled || self.waits_for_space()) && leader != self.config.raft.id;
     }
 
-    /// A leader whose state machine makes no progress hands over, like one whose disk stalled (rule
-    /// 21). If no node takes over, it keeps leading and tries again later.
-    fn check_applier_stall(&mut self, now: Instant, jobs: &mut Jobs) {
+    /// Reports a lack of space and a stalled state machine to the core, which then hands over to a
+    /// fit voter and keeps others from handing over to this one (rule 21).
+    fn check_fitness(&mut self, now: Instant, jobs: &mut Jobs) {
         let is_stopped = self.has_failed() || self.repair.held_since().is_some();
-        if self.status.role != RoleKind::Leader || !self.raft.is_applying() || is_stopped {
+        if !self.raft.is_applying() || is_stopped {
             self.applier_progress_at = now;
         }
         let stalled = now.since(self.applier_progress_at);
-        let delays_renewals =
-            stalled >= RENEWAL_STALL_TIMEOUT && !self.confirmed_renewals.is_empty();
-        let target = if delays_renewals { self.find_voter_ahead(now, jobs) } else { None };
-        if target.is_some() || stalled >= APPLIER_STALL_TIMEOUT {
-            self.applier_progress_at = now;
+        let leads = self.status.role == RoleKind::Leader;
+        // Followers report a stall earlier, so that one on all nodes moves no leadership.
+        let timeout = if leads { APPLIER_STALL_TIMEOUT } else { RENEWAL_STALL_TIMEOUT };
+        let is_unfit = stalled >= timeout || self.shortages.own.shortage.is_some();
+        if core::mem::replace(&mut self.service.is_unfit, is_unfit) != is_unfit {
+            self.step(now, Input::Unfit(is_unfit), jobs);
+        }
+        if leads && stalled >= RENEWAL_STALL_TIMEOUT && !self.confirmed_renewals.is_empty() {
+            self.transfer_for_renewals(now, jobs);
+        }
+    }
+
+    fn transfer_for_renewals(&mut self, now: Instant, jobs: &mut Jobs) {
+        if self.service.transfer_at <= now
+            && let Some(target) = self.find_voter_ahead(now, jobs)
+            && self.raft.is_peer_fit(target)
+        {
+            self.service.transfer_at = now.after(TRANSFER_RETRY_INTERVAL);
             tracing::warn!("the state machine stalled: transferring leadership");
             let ticket = self.ticket(Route::Own);
-            self.step(now, Input::Transfer { ticket, target }, jobs);
+            self.step(now, Input::Transfer { ticket, target: Some(target) }, jobs);
         }
     }
 

@@ -60,7 +60,7 @@ impl Replica {
     /// Another member should lead for a reason that no repair knows of, or no longer.
     pub(super) fn on_alarm(&mut self, now: Instant, has_alarm: bool, jobs: &mut Jobs) {
         self.service.has_alarm = has_alarm;
-        self.report_fitness(now, jobs);
+        self.report_damage(now, jobs);
     }
 
     /// When everything before its term is applied, the leader starts the session timers.
@@ -95,7 +95,7 @@ impl Replica {
             self.begin_leading(now);
             self.renew_confirmed(now, jobs);
         }
-        self.report_fitness(now, jobs);
+        self.report_damage(now, jobs);
         // The core hands over only to an intact member, but a damaged one may still apply entries.
         if self.status.role == RoleKind::Leader
             && self.repair.is_stuck()
@@ -112,15 +112,15 @@ impl Replica {
 
     /// A follower is not chosen as the next leader until its repair has ended, because the verification
     /// may find more damage at any moment.
-    fn report_fitness(&mut self, now: Instant, jobs: &mut Jobs) {
+    fn report_damage(&mut self, now: Instant, jobs: &mut Jobs) {
         let is_repairing = if self.status.role == RoleKind::Leader {
             self.repair.damaged_since().is_some_and(|since| now.since(since) >= HAND_OVER_AFTER)
         } else {
             self.repair.status().is_active
         };
-        let is_unfit = self.service.has_alarm || is_repairing;
-        if core::mem::replace(&mut self.service.is_unfit, is_unfit) != is_unfit {
-            self.step(now, Input::Damaged(is_unfit), jobs);
+        let is_damaged = self.service.has_alarm || is_repairing;
+        if core::mem::replace(&mut self.service.is_damaged, is_damaged) != is_damaged {
+            self.step(now, Input::Damaged(is_damaged), jobs);
         }
     }
 }

@@ -161,7 +161,7 @@ pub(super) enum PurgeStage {
 pub enum Outage {
     /// The node has known no leader for several election timeouts.
     NoLeader,
-    /// The node lacks committed entries, and has applied none for several seconds.
+    /// The node lacks committed entries, and has applied none for several seconds or waits for space.
     Stalled,
     /// The node has been far behind the leader for several seconds (`lag.rs`).
     FarBehind,
@@ -194,7 +194,9 @@ pub(super) struct OutageState {
     pub(super) is_held: bool,
     /// The last [`Event::Damaged`](super::Event::Damaged).
     pub(super) has_alarm: bool,
-    /// Whether the core knows that another member should lead.
+    /// The value of the last `Input::Damaged`.
+    pub(super) is_damaged: bool,
+    /// The value of the last `Input::Unfit`.
     pub(super) is_unfit: bool,
     /// From when on a leader whose applier is stuck may try to hand over again.
     pub(super) transfer_at: Instant,

@@ -5,9 +5,8 @@
 mod script;
 mod clocks;
 mod commits;
-mod deletions;
 mod disk;
-mod event_space;
+mod disk_space;
 mod lag;
 mod levels;
 mod links;
@@ -25,7 +24,6 @@ use prost::Message as _;
 use self::world::{World, acquire, n, put};
 use crate::{
     calls::{CallKind, Reply},
-    limits::disk_space::Shortage,
     replica::{Event, Installed},
 };
 use quorate_proto::{
@@ -467,99 +465,5 @@ fn the_waiters_of_a_node_that_stops_keep_their_positions_for_their_retries() {
         let late = world.propose(stopping, identified(3));
         world.until("it is answered", |world| world.nodes[&stopping].replies.contains_key(&late));
         assert_eq!(refused(&world, stopping, late).reason(), Reason::Draining);
-    }
-}
-
-#[test]
-fn while_any_node_is_short_of_disk_space_nothing_that_grows_is_proposed() {
-    let mut world = World::new();
-    let leader = world.wait_for_leader();
-    let [short, other] = world.others(leader);
-    let written = world.propose(short, put("a", "1"));
-    assert!(matches!(world.outcome(short, written), outcome::Result::Put(_)));
-    let session = world.session(other);
-    let shortage = Shortage { node: short, free: 5, reusable: 2, needed: 9 };
-    world.input(short, Event::Space(Some(shortage)));
-    world.pass_for(Duration::from_millis(50));
-    for on in [leader, short, other] {
-        let index = world.nodes[&leader].replica.status().last;
-        let sequence = world.propose(on, put("b", "1"));
-        world.until("it is refused", |world| world.nodes[&on].replies.contains_key(&sequence));
-        let reply = world.nodes[&on].replies[&sequence].clone();
-        let Reply::Refused(refusal) = reply else { panic!("{reply:?}") };
-        assert_eq!(refusal.reason(), Reason::NoSpace);
-        assert_eq!(
-            (&*refusal.metadata["node_id"], &*refusal.metadata["free_bytes"]),
-            (&*short.to_string(), "5")
-        );
-        assert_eq!(
-            world.nodes[&leader].replica.status().last,
-            index,
-            "it took no space in the log"
-        );
-        let range = DeleteRangeRequest { key: "a".into(), ..Default::default() };
-        let deleted = world.propose(on, command::Op::DeleteRange(range));
-        assert!(matches!(world.outcome(on, deleted), outcome::Result::DeleteRange(_)));
-        world.input(short, Event::Space(Some(shortage)));
-    }
-    let renewal = world.call(other, CallKind::Renew { session });
-    world.until("it is renewed", |world| {
-        matches!(world.nodes[&other].replies.get(&renewal), Some(Reply::Renewed(_)))
-    });
-    world.input(short, Event::Space(None));
-    world.pass_for(Duration::from_millis(50));
-    let written = world.propose(other, put("b", "2"));
-    assert!(matches!(world.outcome(other, written), outcome::Result::Put(_)));
-}
-
-#[test]
-fn a_node_that_falls_silent_blocks_no_call_and_a_new_leader_is_reported() {
-    let mut world = World::new();
-    let leader = world.wait_for_leader();
-    let [short, other] = world.others(leader);
-    let shortage = Shortage { node: short, free: 5, reusable: 2, needed: 9 };
-    let refused = |world: &mut World, on| {
-        let sequence = world.propose(on, put("b", "1"));
-        world.until("it is answered", |world| {
-            let node = &world.nodes[&on];
-            node.replies.contains_key(&sequence) || node.outcomes.contains_key(&sequence)
-        });
-        world.nodes[&on].replies.contains_key(&sequence)
-    };
-    world.nodes.get_mut(&leader).expect("three").up = false;
-    world.until("another leads", |world| world.leader().is_some_and(|id| id != leader));
-    let next = world.leader().expect("it leads");
-    let last = if next == short { other } else { short };
-    world.input(last, Event::Space(Some(Shortage { node: last, ..shortage })));
-    world.pass_for(Duration::from_millis(50));
-    assert!(refused(&mut world, next));
-    world.nodes.get_mut(&leader).expect("three").up = true;
-    world.nodes.get_mut(&last).expect("three").up = false;
-    world.pass_for(Duration::from_secs(6));
-    assert!(!refused(&mut world, next), "its word has run out");
-}
-
-#[test]
-fn a_voter_catches_up_in_its_reserve_without_stopping_writes_and_keeps_the_last_quarter() {
-    for (free, catches_up) in [(200 << 20, true), (64 << 20, false)] {
-        let mut world = World::keeping(64 << 20);
-        let leader = world.wait_for_leader();
-        let [short, _] = world.others(leader);
-        let write = |world: &mut World, op| {
-            let written = world.propose(leader, op);
-            assert!(matches!(world.outcome(leader, written), outcome::Result::Put(_)));
-        };
-        world.crash(short);
-        for _ in 0..12 {
-            write(&mut world, quorate_state_machine::testing::put("a", &"x".repeat(500_000)));
-        }
-        world.restart(short, false);
-        let shortage = Shortage { node: short, free, reusable: 0, needed: 256 << 20 };
-        for _ in 0..3 {
-            world.input(short, Event::Space(Some(shortage)));
-            world.pass_for(Duration::from_secs(1));
-            write(&mut world, put("b", "1"));
-        }
-        assert_eq!(world.value(short, "b").is_some(), catches_up);
     }
 }

@@ -1,8 +1,7 @@
 //! The thread that checks a node's free disk space and the size of its index every second,
 //! outside of any request.
 //!
-//! It reports a shortage to the replica each time, which informs the leader, and to the handle,
-//! which rejects commands at once.
+//! It reports a shortage to the replica each time, which informs the leader, and to the node's status.
 
 use std::sync::{
     Arc,
@@ -121,18 +120,16 @@ fn reusable(shared: &NodeShared) -> u64 {
     })
 }
 
-/// Stores whether this node's disk stops events, and logs a change. The leader ignores that of a
-/// learner, and that of a voter that waits for space to catch up.
+/// Stores whether this voter's disk is too full for events, and logs a change.
 fn publish_events(shared: &NodeShared, free: u64, needed: u64, limit: Option<EventLimit>) {
     let rejects = limit.is_some_and(|limit| limit.spare == 0)
-        && shared.space.catch_up_needs() == 0
         && lock(&shared.status).membership.is_voter(shared.directory.node_id);
     shared.metrics.set_event_space(needed, rejects);
     match (shared.space.rejects_events.swap(rejects, Relaxed), rejects) {
         (false, true) => {
-            tracing::warn!(free, needed, "too little disk space for events: appends are rejected");
+            tracing::warn!(free, needed, "too little disk space for events");
         }
-        (true, false) => tracing::info!(free, "enough disk space for events: appends are accepted"),
+        (true, false) => tracing::info!(free, "enough disk space for events again"),
         (false, false) | (true, true) => {}
     }
 }
@@ -143,15 +140,10 @@ fn publish(shared: &NodeShared, free: u64, shortage: Option<Shortage>) -> bool {
     shared.metrics.set_disk_space(free, shared.min_free_disk.load(Relaxed), shortage.is_some());
     match (before, shortage) {
         (None, Some(Shortage { free, reusable, needed, .. })) => {
-            tracing::warn!(
-                free,
-                reusable,
-                needed,
-                "too little disk space: commands that need space are rejected"
-            );
+            tracing::warn!(free, reusable, needed, "too little disk space");
         }
         (Some(_), None) => {
-            tracing::info!(free, "enough disk space again: commands that need space are accepted")
+            tracing::info!(free, "enough disk space again")
         }
         (None, None) | (Some(_), Some(_)) => {}
     }

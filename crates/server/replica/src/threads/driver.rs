@@ -223,7 +223,7 @@ impl Driver {
         for campaign in jobs.campaigns {
             self.shared.metrics.record_campaign(campaign);
         }
-        self.shared.space.set_catching_up(self.replica.is_catching_up());
+        self.shared.space.set_waiting(self.replica.waits_for_space());
         if jobs.persist_state {
             self.persist_state();
         }

@@ -242,6 +242,7 @@ pub fn heartbeat_response_to_pb(
         heartbeat: true,
         clock_ms: response.clock.as_millis(),
         damaged: response.damaged,
+        unfit: response.unfit,
         reaches_no_quorum: response.reach == Reach::NoQuorum,
         reaches_no_other_quorum: response.reach != Reach::WithoutLeader,
         ..Default::default()
@@ -273,7 +274,8 @@ pub fn append_response_from_pb(
             (false, true) => Reach::WithLeader,
             (false, false) => Reach::WithoutLeader,
         };
-        let response = HeartbeatResponse { term, round, clock, damaged: response.damaged, reach };
+        let pb::AppendEntriesResponse { damaged, unfit, .. } = *response;
+        let response = HeartbeatResponse { term, round, clock, damaged, unfit, reach };
         return Ok(Message::HeartbeatResponse(response));
     }
     let result = if response.success {
@@ -512,6 +514,7 @@ mod tests {
             round: 8,
             clock,
             damaged: true,
+            unfit: true,
             reach: Reach::NoQuorum,
         };
         let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), &beat));

@@ -231,7 +231,7 @@ settings! {
     ///
     /// For all peers together; at least 1 MiB. It does not apply while the quorum waits.
     snapshot_rate: u64 = "67108864", value("BYTES");
-    /// Minimum free disk space; below it, writes are rejected; 0 disables the check.
+    /// Minimum free disk space; writes need it on a quorum; 0 disables the check.
     #[serde(deserialize_with = "bytes_text")]
     min_free_disk: u64 = "256MiB", bytes();
     /// Memory that the node may use; it lowers the defaults of all budgets of memory; 0 is no limit.

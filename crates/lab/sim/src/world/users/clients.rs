@@ -189,8 +189,8 @@ impl World {
             return self.finish(client, Outcome::Ok(answer));
         }
         let op = answers::op(&call, &request_id);
-        if op.as_ref().is_some_and(|op| self.refuses_for_space(node, op)) {
-            return self.elsewhere(client);
+        if let (Some(progress), Some(command::Op::Put(_))) = (&mut self.progress, &op) {
+            self.found = self.found.take().or(progress.put_sent(self.now).err());
         }
         let sequence = self.open_call(node, at, op.as_ref(), &call);
         let open = self.clients.clients[client].open.as_mut().expect("as above");

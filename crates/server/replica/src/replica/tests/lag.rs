@@ -58,6 +58,18 @@ fn a_leader_whose_state_machine_is_stalled_hands_over() {
 }
 
 #[test]
+fn a_leader_stays_if_all_state_machines_are_stalled() {
+    let mut world = World::new();
+    let leader = world.wait_for_leader();
+    let term = world.nodes[&leader].replica.status().term;
+    world.paused_appliers.extend(world.nodes.keys().copied());
+    world.propose(leader, put("a", "1"));
+    world.pass_for(Duration::from_secs(12));
+    assert_eq!(world.leader(), Some(leader));
+    assert_eq!(world.nodes[&leader].replica.status().term, term);
+}
+
+#[test]
 fn a_leader_that_is_too_far_behind_refuses_what_grows_and_nothing_else() {
     let mut world = World::with(|config| config.raft.unapplied_bytes_max = 2_000);
     let leader = world.wait_for_leader();
