@@ -167,9 +167,7 @@ fn print_metrics(cluster: &Cluster, node: u64) {
     for (what, metric) in [
         ("bytes as log", "quorate_log_received_bytes_total "),
         ("bytes as snapshot", "quorate_snapshot_received_bytes_total "),
-        ("bytes to compare", "quorate_snapshot_compared_bytes_total "),
         ("snapshots", "quorate_snapshot_installed_total "),
-        ("incremental ones", "quorate_snapshot_incremental_total "),
         ("peak memory, bytes", "process_resident_memory_max_bytes "),
     ] {
         let value = page.lines().find_map(|line| line.strip_prefix(metric));

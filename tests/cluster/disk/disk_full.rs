@@ -1,6 +1,8 @@
-//! Small file systems that really run full: there is a way out, a node starts, and it can be replaced.
+//! Small file systems that really run full: there is a way out, and a node starts.
 //!
 //! Each test runs itself again in a mount namespace of its own. It is skipped if that is not permitted.
+
+mod equal_disk;
 
 use std::{
     env, fs, io,
@@ -362,29 +364,4 @@ async fn a_node_starts_on_a_disk_without_a_free_byte_and_frees_it() {
     node.client.kv().delete_range(large).await.expect("small deletions always work");
     node.delete_as_advised(1_000, 1_000).await;
     node.wait_for_space(true).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn status_warns_while_a_successor_with_the_same_disk_can_still_join() {
-    let test = "status_warns_while_a_successor_with_the_same_disk_can_still_join";
-    let Some(root) = namespace(test) else { return };
-    let first = Node::found(&disk(&root, "1")).await;
-    let mut count = 0;
-    while !first.warnings().await.contains("a replacement with a disk of its size") {
-        for _ in 0..4 {
-            first.client.kv().set(format!("k{count}"), vec![7; MIB]).await.expect("it fits");
-            count += 1;
-        }
-    }
-    assert!(count >= 60, "it warns at {count} MiB");
-    for count in count..(DISK_MIB - RESERVE_MIB) / 2 {
-        first.client.kv().set(format!("k{count}"), vec![7; MIB]).await.expect("it fits");
-    }
-    let second = Node::start(&disk(&root, "2"), &["--join", &first.endpoint]).await;
-    let last = Range::key(format!("k{}", count - 1)).stale();
-    assert_eq!(second.client.kv().range(last).await.expect("it reads").count, 1);
-    assert!(
-        fs::read_to_string(root.join("log")).expect("it is there").contains("installed a snapshot")
-    );
 }

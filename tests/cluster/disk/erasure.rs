@@ -88,7 +88,7 @@ async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
     assert!(!blocks_with(&state.join("rows"), DELETED).is_empty(), "the events are compressed");
     assert_ne!(files_with(&state, DELETED), "");
     // A transfer that the crash has interrupted.
-    fs::write(cluster.data_dir(absent).join("snapshots/old.incoming"), DELETED).unwrap();
+    fs::write(cluster.data_dir(absent).join("state/incoming"), DELETED).unwrap();
 
     printed(&cluster, &["events", "delete", NAME, "--all"]).await;
     printed(&cluster, &["events", "redact", "orders", "2"]).await;

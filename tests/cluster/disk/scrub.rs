@@ -177,7 +177,7 @@ async fn writes_compaction_and_a_member_that_needs_a_snapshot_raise_no_alarm() {
     for number in 0..24 {
         client
             .kv()
-            .set(format!("bulk/{}", number % 12), vec![7; 256 << 10])
+            .set(format!("bulk/{}", number % 12), crate::failures::catch_up::noise(256 << 10))
             .await
             .expect("written");
     }

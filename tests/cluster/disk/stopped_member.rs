@@ -21,9 +21,9 @@ use quorate::{
     testing::Cluster,
 };
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, Payload};
-use quorate_state_machine::{COMMAND_VERSION, DeltaWriter, Machine, MachineConfig};
+use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig};
 use quorate_storage::{Bootstrap, DataDir, WalOptions};
-use quorate_store::{MemoryStore, Store};
+use quorate_store::Store;
 use quorate_types::{LogIndex, LogTime, NodeId, Term};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -225,21 +225,6 @@ fn a_torn_tail_is_left_out_and_stays_but_damage_before_it_is_an_error() {
     damage(dir.path(), 8);
     let path = dir.path().display().to_string();
     save(dir.path(), None).fails_with(&["corrupt", &path, "save from another member"]);
-}
-
-#[test]
-#[ignore = "slow: .ci/slow runs it"]
-fn an_incremental_snapshot_that_was_not_merged_is_part_of_the_backup() {
-    let dir = member(5, 5, (1..=8).map(put));
-    let [old, new] = [5, 20].map(|last| apply_puts(Arc::new(MemoryStore::new()), last));
-    let chunks = DeltaWriter::new(new.snapshot(), 7).chunks_for(&*old).expect("read");
-    let framed =
-        chunks.iter().map(|chunk| [&(chunk.len() as u32).to_le_bytes()[..], chunk].concat());
-    fs::write(dir.path().join("state/delta"), Vec::from_iter(framed).concat()).expect("written");
-    fs::write(dir.path().join("state/incoming"), "a start deletes this").expect("written");
-    let saved = save(dir.path(), None);
-    assert_eq!(saved.holds(), (20, 20));
-    assert!(saved.stderr.contains("last term 3, last index 20"), "{}", saved.stderr);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that a follower that is behind the retained log gets a snapshot while others write.
 
-use std::{fs, process::Stdio};
+use std::{fs, io::Read as _, process::Stdio};
 
 use quorate::{
     client::Client,
@@ -153,10 +153,10 @@ async fn a_paused_follower_that_installs_a_snapshot_keeps_its_readers_and_waiter
     same_state(&cluster).await;
 }
 
-/// The stream of a slow snapshot breaks while its receiver is paused, and resumes where it was.
+/// The stream of a slow snapshot breaks while its receiver is paused, and another one starts.
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
-async fn a_snapshot_continues_after_its_receiver_was_paused() {
+async fn a_snapshot_starts_again_after_its_receiver_was_paused() {
     let settings = format!("{SETTINGS}snapshot_rate = 1048576\n");
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
     let away = a_follower(&mut cluster).await;
@@ -171,13 +171,12 @@ async fn a_snapshot_continues_after_its_receiver_was_paused() {
     .await;
     cluster.pause(away);
     eventually("the stream to break", async || {
-        cluster.log(leader).contains("snapshot stream broke").then_some(())
+        cluster.log(leader).contains("snapshot transfer failed").then_some(())
     })
     .await;
     cluster.resume(away);
     cluster.wait_until_ready().await;
     snapshot_installed(&cluster, away).await;
-    assert!(count(&cluster, leader, "snapshot_resumed") >= Some(1), "it did not start anew");
     // A node that has caught up can also lead, without a restart.
     let request = TransferLeadershipRequest { target_id: away };
     let nodes = cluster.client().cluster();
@@ -214,10 +213,6 @@ async fn a_new_leader_completes_the_snapshot_that_its_quorum_waits_for() {
     assert!(commit(&cluster, next) > Some(before), "it is ready before its first commit");
     let client = cluster.client();
     eventually("a write", async || client.kv().set("after", "1").await.ok()).await;
-    let reused = count(&cluster, away, "snapshot_reused_bytes").expect("a metric");
-    // On a busy machine, the first snapshot may have ended before its sender.
-    let received = count(&cluster, away, "snapshot_received_bytes").expect("a metric");
-    assert!(received < ((VALUES + 2) * VALUE_BYTES) as u64, "{received} bytes, {reused} reused");
     cluster.restart(leader).await;
     same_state(&cluster).await;
 }
@@ -255,37 +250,18 @@ async fn a_member_that_no_peer_can_dial_catches_up_serves_and_is_named_in_the_st
 
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
-async fn a_snapshot_contains_only_what_the_follower_lacks() {
-    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
-    let away = a_follower(&mut cluster).await;
-    write_bulk(&cluster.client(), VALUES_PAUSED).await;
-    same_state(&cluster).await;
-    cluster.stop(away).await;
-    write_bulk(&cluster.client(), VALUES).await;
-    let mut load = Load::start(&cluster, 2);
-    cluster.restart(away).await;
-    snapshot_installed(&cluster, away).await;
-    load.progress(20).await;
-    load.stop().await.check(&cluster.client_at(away)).await;
-    same_state(&cluster).await;
-    assert!(count(&cluster, away, "snapshot_incremental") >= Some(1));
-    let bytes = count(&cluster, away, "snapshot_received_bytes").expect("a metric");
-    assert!(bytes < (2 * VALUES * VALUE_BYTES) as u64, "{bytes} bytes");
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_without_space_for_a_snapshot_waits_and_stops_no_write() {
     let (cluster, away) = with_a_follower_behind(SETTINGS).await;
-    let needs = catch_up_with_a_short_disk(&cluster, away, 3 * VALUES * VALUE_BYTES).await;
-    assert!(needs < 4 * VALUES * VALUE_BYTES, "{needs} bytes");
+    catch_up_with_a_short_disk(&cluster, away).await;
+    let log = fs::read_to_string(cluster.data_dir(away).with_extension("log")).expect("it reads");
+    assert!(!log.contains("giving up"), "its own state's space would not be enough");
 }
 
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_without_space_for_the_log_waits_and_stops_no_write() {
     let (cluster, away) = with_a_follower_behind("").await;
-    catch_up_with_a_short_disk(&cluster, away, 1).await;
+    catch_up_with_a_short_disk(&cluster, away).await;
 }
 
 #[tokio::test]
@@ -294,7 +270,7 @@ async fn a_learner_without_space_stops_no_write_even_if_it_lacks_nothing() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let learner = cluster.add_learner().await;
     cluster.stop(learner).await;
-    catch_up_with_a_short_disk(&cluster, learner, 1).await;
+    catch_up_with_a_short_disk(&cluster, learner).await;
 }
 
 async fn with_a_follower_behind(settings: &str) -> (Cluster, u64) {
@@ -306,8 +282,8 @@ async fn with_a_follower_behind(settings: &str) -> (Cluster, u64) {
     (cluster, away)
 }
 
-/// Returns how many bytes above its reserve the stopped node needed, which must reach `least`.
-async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64, least: usize) -> usize {
+/// Starts a stopped node with a reserve that no disk has, and lowers that when it waits.
+async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64) {
     const RESERVE: u64 = 1 << 60;
     // Started by hand, because it alone gets these settings.
     let dir = cluster.data_dir(away);
@@ -328,10 +304,10 @@ async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64, least: usize) 
     let status = async || there.status(StatusRequest { local: true }).await.ok()?.nodes.pop();
     // Only connected nodes report a shortage.
     eventually("a leader", async || status().await.filter(|node| node.leader_id != 0)).await;
-    let needs = eventually("the need to be reported", async || {
+    eventually("the need to be reported", async || {
         let needs = status().await?.catch_up_needs_bytes;
         let logged = fs::read_to_string(&log).ok()?.contains(&format!("needed={needs}"));
-        (logged && needs >= RESERVE + least as u64).then_some(needs)
+        (logged && needs >= RESERVE / 4).then_some(())
     })
     .await;
 
@@ -354,7 +330,6 @@ async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64, least: usize) 
     same_state(cluster).await;
     assert_eq!(status().await.expect("it runs").catch_up_needs_bytes, 0);
     node.kill().await.expect("it runs");
-    (needs - RESERVE) as usize
 }
 
 /// A counter of a node.
@@ -369,10 +344,17 @@ async fn a_follower(cluster: &mut Cluster) -> u64 {
     cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes")
 }
 
+/// Bytes that do not compress, so that a snapshot of them is large.
+pub(crate) fn noise(len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    let random = fs::File::open("/dev/urandom");
+    random.and_then(|mut file| file.read_exact(&mut bytes)).expect("it reads");
+    bytes
+}
+
 pub(crate) async fn write_bulk(client: &Client, values: usize) {
     for number in 0..values {
-        let value = vec![u8::try_from(number).expect("few"); VALUE_BYTES];
-        client.kv().set(format!("bulk/{number:03}"), value).await.expect("written");
+        client.kv().set(format!("bulk/{number:03}"), noise(VALUE_BYTES)).await.expect("written");
     }
 }
 

@@ -10,7 +10,11 @@ use quorate::{
     testing::Cluster,
 };
 
-use crate::{CALM, PROGRAM, eventually, failures::failover::same_state, page};
+use crate::{
+    CALM, PROGRAM, eventually,
+    failures::{catch_up::noise, failover::same_state},
+    page,
+};
 
 /// More quarters of a MiB than the log has in memory.
 const BEYOND_MEMORY: usize = 160;
@@ -25,7 +29,7 @@ pub(crate) fn metric(cluster: &Cluster, id: u64, name: &str) -> u64 {
 async fn write(cluster: &Cluster, leader: u64, values: usize) {
     let kv = cluster.client_at(leader).kv();
     for number in 0..values {
-        kv.set(format!("bulk/{number}"), vec![7; 256 << 10]).await.expect("written");
+        kv.set(format!("bulk/{number}"), noise(256 << 10)).await.expect("written");
     }
 }
 

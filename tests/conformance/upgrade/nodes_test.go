@@ -76,7 +76,7 @@ func (u *upgrade) catchUp(node *cluster.Node, program string, leader *cluster.No
 		})
 		logged = len(u.log(node))
 	})
-	require.Regexp(u.t, "installed a snapshot .*incremental=true", u.log(node)[logged:])
+	require.Contains(u.t, u.log(node)[logged:], "installed a snapshot")
 	u.visit(program, leader)
 	require.Equal(u.t, leader.ID, rig.Leader(u.t, u.cluster).ID, "the other release may have sent a snapshot")
 }
@@ -96,7 +96,7 @@ func (u *upgrade) visit(program string, leader *cluster.Node) {
 	process.Kill()
 	log, err := os.ReadFile(process.Log)
 	require.NoError(u.t, err)
-	require.Regexp(u.t, "installed a snapshot .*incremental=false", string(log))
+	require.Contains(u.t, string(log), "installed a snapshot")
 }
 
 var levelRow, hashField = regexp.MustCompile(`(?m)^feature level +(.*)$`), regexp.MustCompile(`"hash":"\w+"`)

@@ -69,8 +69,7 @@ pub struct NodeStatus {
     /// The approximate size of its state, in bytes.
     #[prost(uint64, tag = "33")]
     pub state_bytes: u64,
-    /// The largest state that a successor on an empty disk of the same size could receive, in bytes;
-    /// 0 before the first measurement.
+    /// Unused since release 0.2: always 0.
     #[prost(uint64, tag = "34")]
     pub replaceable_state_bytes: u64,
     /// The minimum free space (`--min-free-disk`), in bytes; 0 disables the check.

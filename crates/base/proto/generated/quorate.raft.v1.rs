@@ -768,12 +768,10 @@ impl ::prost::Name for AppendEntriesResponse {
     }
 }
 /// The head of a snapshot, or one chunk of it. The first message of a stream is the head, without a
-/// chunk; the following messages are chunks in order, starting with the one that the receiver
-/// requested.
+/// chunk; the following messages are chunks in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallSnapshotRequest {
-    /// The sender and the receiver. Only set in the head, like the fields up to `last_included_term`
-    /// and `snapshot_id`.
+    /// The sender and the receiver. Only set in the head, like the fields up to `last_included_term`.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
     /// The leader's term.
@@ -800,14 +798,14 @@ pub struct InstallSnapshotRequest {
     /// Whether this is the last chunk.
     #[prost(bool, tag = "10")]
     pub done: bool,
-    /// A random number that identifies the view of the sender's state from which the chunks are read.
-    /// Chunks of one view belong together, even if they are sent on several streams.
+    /// Unused since release 0.2.
     #[prost(uint64, tag = "12")]
     pub snapshot_id: u64,
-    /// In the head: the bytes of all chunks; 0 unless the receiver has set `wants_size`.
+    /// In the head: the disk space that the rows take at the sender, in bytes.
     #[prost(uint64, tag = "110")]
     pub size_bytes: u64,
-    /// In the head: whether the quorum waits for this snapshot. It then replaces one of an earlier term.
+    /// In the head and in each chunk: whether the quorum waits for this snapshot. It then replaces one
+    /// of an earlier term, and the receiver keeps its state.
     #[prost(bool, tag = "170")]
     pub awaited: bool,
 }
@@ -837,7 +835,7 @@ pub struct InstallSnapshotResponse {
     /// Why it was not installed; empty if it was, and before the end.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
-    /// The next chunk that the receiver needs; it has stored all chunks before it.
+    /// The next chunk that the receiver needs; it has loaded all chunks before it.
     #[prost(uint64, tag = "5")]
     pub next_sequence: u64,
     /// Whether this is the last response; `installed` and `reason` then have the result.
@@ -846,12 +844,15 @@ pub struct InstallSnapshotResponse {
     /// Whether the snapshot was refused because the receiver has too little disk space.
     #[prost(bool, tag = "110")]
     pub no_space: bool,
-    /// With `no_space`: whether the receiver requests a head with `size_bytes`.
+    /// Unused since release 0.2.
     #[prost(bool, tag = "111")]
     pub wants_size: bool,
     /// If it was refused because another snapshot is in progress: the last index of that one.
     #[prost(uint64, tag = "112")]
     pub receiving_index: u64,
+    /// With `no_space`: whether the receiver gives up its state, and copies another with `CopyState`.
+    #[prost(bool, tag = "113")]
+    pub gives_up_state: bool,
 }
 impl ::prost::Name for InstallSnapshotResponse {
     const NAME: &'static str = "InstallSnapshotResponse";
@@ -863,7 +864,7 @@ impl ::prost::Name for InstallSnapshotResponse {
         "/quorate.raft.v1.InstallSnapshotResponse".into()
     }
 }
-/// Requests hashes of rows of the state.
+/// Unused since release 0.2, like its response. It requested hashes of rows of the state.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SummarizeStateRequest {
     /// The sender and the receiver.
@@ -1814,10 +1815,9 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "AppendEntries"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Sends a snapshot in checksummed chunks (Raft §7). The receiver first responds with the number
-        /// of the chunk that it needs next, then acknowledges chunks, and finally reports whether it has
-        /// installed the snapshot. If the stream breaks, another stream with the same `snapshot_id`
-        /// continues it; DATA_LOSS requests that after a damaged chunk.
+        /// Sends a snapshot in checksummed chunks (Raft §7). The receiver first requests chunk 0, then
+        /// acknowledges the chunks that it has loaded, and finally reports whether it has installed the
+        /// snapshot. If the stream breaks, the next one starts again.
         pub async fn install_snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -1846,8 +1846,7 @@ pub mod raft_service_client {
                 );
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
-        /// FAILED_PRECONDITION if the receiver needs the whole state.
+        /// Unused since release 0.2: it always fails with UNIMPLEMENTED.
         pub async fn summarize_state(
             &mut self,
             request: impl tonic::IntoRequest<super::SummarizeStateRequest>,
@@ -2249,10 +2248,9 @@ pub mod raft_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends a snapshot in checksummed chunks (Raft §7). The receiver first responds with the number
-        /// of the chunk that it needs next, then acknowledges chunks, and finally reports whether it has
-        /// installed the snapshot. If the stream breaks, another stream with the same `snapshot_id`
-        /// continues it; DATA_LOSS requests that after a damaged chunk.
+        /// Sends a snapshot in checksummed chunks (Raft §7). The receiver first requests chunk 0, then
+        /// acknowledges the chunks that it has loaded, and finally reports whether it has installed the
+        /// snapshot. If the stream breaks, the next one starts again.
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
@@ -2260,8 +2258,7 @@ pub mod raft_service_server {
             tonic::Response<Self::InstallSnapshotStream>,
             tonic::Status,
         >;
-        /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
-        /// FAILED_PRECONDITION if the receiver needs the whole state.
+        /// Unused since release 0.2: it always fails with UNIMPLEMENTED.
         async fn summarize_state(
             &self,
             request: tonic::Request<super::SummarizeStateRequest>,

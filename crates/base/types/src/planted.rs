@@ -62,8 +62,6 @@ pub enum Planted {
     TokenRestartsAtSnapshot,
     /// A snapshot is loaded without the remembered requests.
     RequestsLostAtSnapshot,
-    /// The merge of an incremental snapshot skips its deletions.
-    DeltaKeepsDeletedRows,
     /// A request that was executed is executed again when it is retried (rule 19).
     RetryAppliedTwice,
     /// A request that was forgotten is executed again, although its UUIDv7 shows its age.
@@ -329,8 +327,6 @@ pub enum Planted {
     LastAdministratorRemoved,
     /// The deletion of a user leaves its bindings, which a later user of that name inherits.
     BindingOutlivesUser,
-    /// An incremental snapshot keeps the old users and credentials.
-    DeltaKeepsCredentials,
     /// The keys of a lease are deleted a few at a time, like those of other sessions.
     LeaseEndsInSteps,
     /// The keys of a large deletion are visible until their rows are removed.
@@ -420,7 +416,6 @@ pub enum Planted {
 /// The bugs that the program contains, by their names in experiments and plans.
 const SHIPPED: &[(&str, Planted)] = &[
     ("acknowledged-before-sync", Planted::AcknowledgedBeforeSync),
-    ("delta-keeps-deleted-rows", Planted::DeltaKeepsDeletedRows),
     ("equal-timeouts", Planted::EqualTimeouts),
     ("no-check-quorum", Planted::NoCheckQuorum),
     ("no-pre-vote", Planted::NoPreVote),

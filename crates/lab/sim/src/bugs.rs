@@ -32,11 +32,6 @@ pub const BUGS: &[Bug] = &[
     },
     Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 3 },
     Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 3 },
-    Bug {
-        name: "delta-keeps-deleted-rows",
-        text: "An incremental snapshot skips deletions",
-        seed: 2,
-    },
 ];
 
 impl Bug {

@@ -115,14 +115,6 @@ impl SimStore {
         if truth.is_damaged { Arc::new(Served { own, truth: truth.rows.snapshot() }) } else { own }
     }
 
-    /// A store on a new disk with the same rows.
-    pub(crate) fn fork(&self) -> Result<Self, StoreError> {
-        let rows = self.scan(&[], None).map(|row| row.map(|(key, value)| (key, Some(value))));
-        let fork = Self::new(self.owner);
-        fork.commit(Batch { rows: rows.collect::<Result<_, _>>()? })?;
-        Ok(fork)
-    }
-
     /// Simulates a crash during a persist: one of its writes or syncs fails, unless the persist
     /// completes first. Returns whether the persist was interrupted.
     pub(crate) fn end_in_persist(&self, rng: &mut Rng) -> bool {

@@ -15,7 +15,6 @@ pub(super) struct Cluster {
     pub(super) locks: Gauge,
     pub(super) erasures: Gauge,
     pub(super) state_bytes: Gauge,
-    pub(super) replaceable_bytes: Gauge,
     pub(super) backup: Gauge,
     pub(super) recent_restarts: Gauge,
     pub(super) archive_lag: Gauge,
@@ -39,11 +38,6 @@ impl Cluster {
             ("locks_held", "Grants of locks and elections in the cluster", &self.locks),
             ("erasures_running", "Erasures of streams that are not done", &self.erasures),
             ("state_bytes", "Approximate size of this node's state", &self.state_bytes),
-            (
-                "state_replaceable_bytes",
-                "Largest state that a successor on a disk of this size could receive",
-                &self.replaceable_bytes,
-            ),
             (
                 "archive_lag_seconds",
                 "Age of the oldest change that an archive has not reported; 0 if there is none",

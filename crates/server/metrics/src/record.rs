@@ -97,10 +97,9 @@ impl Metrics {
         self.inner.transactions.oldest_scan.set(oldest_scan.as_secs_f64());
     }
 
-    /// Sets the size of the state, and the largest size that a successor could receive, in bytes.
-    pub fn set_state_size(&self, bytes: u64, replaceable: u64) {
+    /// Sets the size of the state, in bytes.
+    pub fn set_state_size(&self, bytes: u64) {
         self.inner.cluster.state_bytes.set(clamp(bytes));
-        self.inner.cluster.replaceable_bytes.set(clamp(replaceable));
     }
 
     /// Records that this node has sent a complete backup at this time, in seconds since 1970.
@@ -361,14 +360,8 @@ impl Metrics {
     }
 
     /// Counts a snapshot that this node installed.
-    pub fn record_snapshot_installed(&self, incremental: bool) {
+    pub fn record_snapshot_installed(&self) {
         self.inner.snapshots.installed.inc();
-        self.inner.snapshots.incremental.inc_by(incremental.into());
-    }
-
-    /// Counts the bytes of a request for a summary of this node's state, and of the response.
-    pub fn record_snapshot_compared(&self, bytes: usize) {
-        self.inner.snapshots.compared.inc_by(bytes as u64);
     }
 
     /// Counts the bytes of commands in an append that this node received.
@@ -389,16 +382,6 @@ impl Metrics {
     /// Counts a snapshot chunk that this node received and stored.
     pub fn record_snapshot_chunk_received(&self, bytes: usize) {
         self.inner.snapshots.received.record(bytes);
-    }
-
-    /// Counts a snapshot transfer that this node resumed after its stream broke.
-    pub fn record_snapshot_resumed(&self) {
-        self.inner.snapshots.resumed.inc();
-    }
-
-    /// Counts the bytes of an interrupted snapshot that this node keeps for the next one.
-    pub fn record_snapshot_reused(&self, bytes: u64) {
-        self.inner.snapshots.reused.inc_by(bytes);
     }
 
     /// Sets the number of peers that this node cannot resolve or dial.

@@ -12,18 +12,10 @@ pub(super) struct Snapshots {
     pub(super) sent: Counter,
     /// Installed by this node.
     pub(super) installed: Counter,
-    /// The installed snapshots that were incremental.
-    pub(super) incremental: Counter,
-    /// The bytes of the comparisons for incremental snapshots.
-    pub(super) compared: Counter,
     /// Bytes that arrived as log instead.
     pub(super) log_received: Counter,
     /// The free disk space that this node waits for.
     pub(super) needs: Gauge,
-    /// Resumed after a stream broke.
-    pub(super) resumed: Counter,
-    /// The bytes of interrupted snapshots that a later one could use.
-    pub(super) reused: Counter,
     /// Sent by this node.
     pub(super) out: Traffic,
     /// Received by this node.
@@ -60,23 +52,7 @@ impl Snapshots {
                 &self.sent,
             ),
             ("snapshot_installed", "Snapshots installed by this node", &self.installed),
-            ("snapshot_incremental", "Incremental snapshots installed", &self.incremental),
-            (
-                "snapshot_compared_bytes",
-                "Bytes exchanged to find what this node lacks",
-                &self.compared,
-            ),
-            (
-                "snapshot_reused_bytes",
-                "Bytes of interrupted snapshots kept for the next one",
-                &self.reused,
-            ),
             ("log_received_bytes", "Bytes of commands received from leaders", &self.log_received),
-            (
-                "snapshot_resumed",
-                "Snapshot transfers resumed by this node after their stream broke",
-                &self.resumed,
-            ),
         ] {
             registry.register(name, help, counter.clone());
         }

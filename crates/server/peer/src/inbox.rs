@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::faults::{Kind, kind_of};
@@ -11,13 +12,11 @@ use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op, outcome},
     raft::v1::{
         FeatureLevels, ForwardRequest, ForwardResponse, JoinRequest, JoinResponse, RepairRequest,
-        SummarizeStateRequest, SummarizeStateResponse,
     },
     refusal,
 };
 use quorate_raft::Message;
-use quorate_replica::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
-use quorate_state_machine::ReceivedRows;
+use quorate_replica::{Handle, InstallError, Installation, Mailbox, SnapshotOffer, Support};
 use quorate_types::{Duration, LogIndex, NodeId};
 
 /// The time limit for committing a join; the caller then asks again.
@@ -46,19 +45,11 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     fn reachable(&self, _peer: NodeId, _is_reachable: bool) {}
     /// As [`Mailbox::snapshot_sent`].
     fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>);
-    /// As [`Mailbox::summarize_with`].
-    fn summarize(
+    /// As [`Mailbox::begin_snapshot`].
+    async fn begin_snapshot(
         &self,
-        request: &SummarizeStateRequest,
-        received: Option<&ReceivedRows>,
-    ) -> Result<SummarizeStateResponse, String>;
-    /// As [`Mailbox::admit_snapshot`].
-    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace>;
-    /// As [`Mailbox::snapshot_received`].
-    ///
-    /// # Errors
-    /// Why the snapshot was not installed.
-    async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String>;
+        offer: SnapshotOffer,
+    ) -> Result<Option<Box<dyn SnapshotSink>>, InstallError>;
     /// As [`Mailbox::repair`].
     fn repair(&self, _from: NodeId, _message: RepairRequest) {}
     /// Whether the node waits for a snapshot that repairs its state.
@@ -83,6 +74,26 @@ pub(crate) trait Inbox: Send + Sync + 'static {
     /// The refusal.
     async fn join(&self, _request: JoinRequest) -> Result<JoinResponse, Refusal> {
         Err(refusal(Reason::NoQuorum, "this node has no log"))
+    }
+}
+
+/// The receiver of a snapshot's chunks: an [`Installation`], or a recorder in tests.
+#[tonic::async_trait]
+pub(crate) trait SnapshotSink: Send {
+    /// As [`Installation::load`].
+    async fn load(&mut self, chunk: Bytes, is_awaited: bool) -> Result<(), InstallError>;
+    /// As [`Installation::finish`].
+    async fn finish(self: Box<Self>) -> Result<(), InstallError>;
+}
+
+#[tonic::async_trait]
+impl SnapshotSink for Installation {
+    async fn load(&mut self, chunk: Bytes, is_awaited: bool) -> Result<(), InstallError> {
+        Self::load(self, chunk, is_awaited).await
+    }
+
+    async fn finish(self: Box<Self>) -> Result<(), InstallError> {
+        Self::finish(*self).await
     }
 }
 
@@ -131,20 +142,12 @@ impl Inbox for NodeInbox {
         self.mailbox.reachable(peer, is_reachable);
     }
 
-    fn summarize(
+    async fn begin_snapshot(
         &self,
-        request: &SummarizeStateRequest,
-        received: Option<&ReceivedRows>,
-    ) -> Result<SummarizeStateResponse, String> {
-        self.mailbox.summarize_with(request, received)
-    }
-
-    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
-        self.mailbox.admit_snapshot(size)
-    }
-
-    async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
-        self.mailbox.snapshot_received(offer).await
+        offer: SnapshotOffer,
+    ) -> Result<Option<Box<dyn SnapshotSink>>, InstallError> {
+        let installation = self.mailbox.begin_snapshot(offer).await?;
+        Ok(installation.map(|installation| Box::new(installation) as _))
     }
 
     fn repair(&self, from: NodeId, message: RepairRequest) {

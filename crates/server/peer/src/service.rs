@@ -251,20 +251,9 @@ impl RaftService for PeerService {
 
     async fn summarize_state(
         &self,
-        request: Request<SummarizeStateRequest>,
+        _: Request<SummarizeStateRequest>,
     ) -> Result<Response<SummarizeStateResponse>, Status> {
-        let inbox = self.inbox()?;
-        self.recognize(&request, request.get_ref().identity.as_ref());
-        // After a restart, the state changes until the log is applied. The sender asks again.
-        let status = inbox.status();
-        let has_stopped = inbox.node().is_some_and(|node| {
-            node.apply_failure().is_some() || node.watch_repair().borrow().is_damaged
-        });
-        if status.applied_index < status.commit_index && !has_stopped {
-            return Err(Status::unavailable("the node still applies its own log"));
-        }
-        let summary = receive::summarize(&self.shared, inbox, request.into_inner());
-        summary.await.map(Response::new)
+        Err(Status::unimplemented("snapshots are no longer incremental"))
     }
 
     async fn timeout_now(

@@ -7,7 +7,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::SocketAddr,
-    path::PathBuf,
     sync::{Arc, Mutex, OnceLock, Weak},
 };
 
@@ -54,9 +53,6 @@ const FOREIGN_REFUSAL_DELAY: Duration = Duration::from_secs(3);
 /// The options of a transport.
 #[derive(Clone, Debug)]
 pub struct PeerOptions {
-    /// The directory for incoming snapshots; created if missing. Files of an earlier process are
-    /// deleted.
-    pub incoming_dir: PathBuf,
     /// The maximum number of bytes per second for sending snapshots to all peers; 0 for no limit.
     pub snapshot_rate: u64,
     /// The node's metrics.

@@ -1,6 +1,7 @@
 //! Tests of transports over real TCP, each in its own runtime that can be dropped like a killed
 //! process, with a recorder instead of the node.
 
+mod awaited;
 mod blocking;
 mod budget;
 mod dialling;
@@ -8,18 +9,17 @@ mod displaced;
 mod faults;
 mod identity;
 mod repairs;
-mod resumed;
 #[cfg(feature = "simulated")]
 mod simulated;
 mod snapshots;
 
 use std::{
     collections::BTreeMap,
-    fs,
     net::{SocketAddr, TcpListener},
     sync::{Arc, Mutex},
 };
 
+use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::{
     runtime::{Builder, Runtime},
@@ -32,14 +32,14 @@ use uuid::Uuid;
 use crate::{
     LinkLab, PeerOptions, PeerTransport,
     channel::{client, connect, server_builder},
-    inbox::Inbox,
+    inbox::{Inbox, SnapshotSink},
 };
 use quorate_metrics::Metrics;
 use quorate_proto::{
     cluster::v1::NodeStatus,
     raft::v1::{
         AppendEntriesRequest, ForwardRequest, ForwardResponse, HandshakeRequest, Identity,
-        RequestVoteRequest, SummarizeStateRequest, SummarizeStateResponse,
+        RequestVoteRequest,
         forward_request::{Propose, ReadIndex},
         forward_response::{Answer, answer},
     },
@@ -48,7 +48,7 @@ use quorate_raft::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
     VoteRequest, VoteResponse,
 };
-use quorate_replica::{Directory, NoSpace, Peer, SnapshotOffer, SnapshotSize, Transport as _};
+use quorate_replica::{Directory, InstallError, Peer, SnapshotOffer, Transport as _};
 use quorate_state_machine::FEATURE_LEVEL;
 use quorate_storage::{Bootstrap, DataDir};
 use quorate_types::{ClusterId, Duration, Incarnation, LogIndex, LogTime, NodeId, Term};
@@ -60,6 +60,13 @@ const TERM: Term = Term::new(7);
 const CLOCK: LogTime = LogTime::from_millis(1_700_000_000_000);
 /// The index of a snapshot at which installing panics.
 const UNINSTALLABLE: LogIndex = LogIndex::new(66);
+/// The index of a snapshot that is refused after its last chunk.
+const REFUSED: LogIndex = LogIndex::new(65);
+/// The index of a snapshot for which the node gives up its state.
+const TOO_LARGE: LogIndex = LogIndex::new(64);
+
+/// The installed snapshots, with their bytes.
+type Installed = Arc<Mutex<Vec<(SnapshotOffer, Vec<u8>)>>>;
 
 #[derive(Debug)]
 enum Event {
@@ -67,6 +74,7 @@ enum Event {
     Connected(NodeId),
     Disconnected(NodeId),
     SnapshotSent(Option<LogIndex>),
+    GivesUpState(SnapshotOffer),
     Forwarded(NodeId, ForwardRequest),
     Answered(ForwardResponse),
     ForwardBroken(NodeId),
@@ -77,7 +85,7 @@ enum Event {
 #[derive(Debug)]
 struct Recorder {
     events: mpsc::UnboundedSender<Event>,
-    snapshots: Mutex<Vec<(SnapshotOffer, Vec<u8>)>>,
+    snapshots: Installed,
     wants_snapshot: Mutex<bool>,
 }
 
@@ -85,6 +93,29 @@ impl Recorder {
     fn note(&self, event: Event) {
         // A finished test no longer listens.
         let _ = self.events.send(event);
+    }
+}
+
+/// Records the chunks of a snapshot.
+struct Recording {
+    offer: SnapshotOffer,
+    content: Vec<u8>,
+    installed: Installed,
+}
+
+#[tonic::async_trait]
+impl SnapshotSink for Recording {
+    async fn load(&mut self, chunk: Bytes, _: bool) -> Result<(), InstallError> {
+        self.content.extend(chunk);
+        Ok(())
+    }
+    async fn finish(self: Box<Self>) -> Result<(), InstallError> {
+        if self.offer.index == REFUSED {
+            return Err(InstallError::Failed("it is invalid".to_owned()));
+        }
+        assert!(self.offer.index != UNINSTALLABLE, "as a defect in installing would end");
+        self.installed.lock().unwrap().push((self.offer, self.content));
+        Ok(())
     }
 }
 
@@ -102,24 +133,16 @@ impl Inbox for Recorder {
     fn snapshot_sent(&self, _: NodeId, installed: Option<LogIndex>) {
         self.note(Event::SnapshotSent(installed));
     }
-    fn summarize(
+    async fn begin_snapshot(
         &self,
-        _: &SummarizeStateRequest,
-        _: Option<&quorate_state_machine::ReceivedRows>,
-    ) -> Result<SummarizeStateResponse, String> {
-        Err("no state".to_owned())
-    }
-    fn admit_snapshot(&self, _: SnapshotSize) -> Result<(), NoSpace> {
-        Ok(())
-    }
-    async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
-        if offer.index.is_zero() {
-            return Err("there is no space".to_owned());
+        offer: SnapshotOffer,
+    ) -> Result<Option<Box<dyn SnapshotSink>>, InstallError> {
+        if offer.index == TOO_LARGE {
+            self.note(Event::GivesUpState(offer));
+            return Err(InstallError::GivesUpState);
         }
-        assert!(offer.index != UNINSTALLABLE, "as a defect in installing would end");
-        let content = fs::read(&offer.file).map_err(|error| error.to_string())?;
-        self.snapshots.lock().unwrap().push((offer, content));
-        Ok(())
+        let installed = Arc::clone(&self.snapshots);
+        Ok(Some(Box::new(Recording { offer, content: Vec::new(), installed })))
     }
     fn forwarded(&self, from: NodeId, request: ForwardRequest) {
         self.note(Event::Forwarded(from, request));
@@ -157,7 +180,6 @@ struct Node {
     transport: Arc<PeerTransport>,
     recorder: Arc<Recorder>,
     events: mpsc::UnboundedReceiver<Event>,
-    incoming_dir: TempDir,
 }
 
 impl Node {
@@ -185,14 +207,11 @@ impl Node {
         let (sender, events) = mpsc::unbounded_channel();
         let recorder = Arc::new(Recorder {
             events: sender,
-            snapshots: Mutex::default(),
+            snapshots: Installed::default(),
             wants_snapshot: false.into(),
         });
-        let incoming_dir = TempDir::new().unwrap();
         let metrics = Metrics::new();
-        let dir = incoming_dir.path().to_owned();
-        let options =
-            PeerOptions { incoming_dir: dir, snapshot_rate, metrics, tls: None, lab, data };
+        let options = PeerOptions { snapshot_rate, metrics, tls: None, lab, data };
         let (id, address) = (directory.node_id, listener.local_addr().unwrap());
         let transport = PeerTransport::new(Arc::new(directory), options);
 
@@ -203,7 +222,7 @@ impl Node {
         runtime.spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
         transport.start_into(Arc::clone(&recorder) as Arc<dyn Inbox>);
         drop(entered);
-        Self { id, address, runtime: Some(runtime), transport, recorder, events, incoming_dir }
+        Self { id, address, runtime: Some(runtime), transport, recorder, events }
     }
 
     /// Ends everything at once; the kernel closes the connections, as for a killed process.

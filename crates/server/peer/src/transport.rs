@@ -26,9 +26,7 @@ use crate::{
     lanes::{Lane, LaneTask},
     link::{Link, TUNNELS_MAX},
     service::PeerService,
-    shared::{
-        PeerOptions, Started, TransportShared, incoming::remove_leftovers, pace::SnapshotPace,
-    },
+    shared::{PeerOptions, Started, TransportShared, pace::SnapshotPace},
     snapshot::send,
 };
 use quorate_api::{Activity, Api};
@@ -113,7 +111,6 @@ impl PeerTransport {
 
     pub(crate) fn start_into(&self, inbox: Arc<dyn Inbox>) {
         let shared = &self.shared;
-        remove_leftovers(&shared.options.incoming_dir);
         if let Some(lab) = &shared.options.lab {
             shared.tasks.spawn(boxed(Arc::clone(lab).run(shared.stop.clone())));
         }

@@ -33,6 +33,10 @@ pub enum Error {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
+    /// The node needs a snapshot that fits only in place of its state. Its owner must stop it, call
+    /// [`storage::DataDir::give_up_state`], and start it again.
+    #[error("the disk has no space for a snapshot beside this node's state")]
+    GivesUpState,
     /// A fatal error while the node was running.
     #[error("{0}")]
     Fatal(String),

@@ -379,7 +379,7 @@ impl Handle {
         metrics.measure_readers(head.kv_revision, head.revision, head.position);
         metrics.measure_overload();
         metrics.set_feature_levels(status.feature_level, status.supported_feature_level);
-        metrics.set_state_size(status.state_bytes, status.replaceable_state_bytes);
+        metrics.set_state_size(status.state_bytes);
         let roster = self.directory().roster();
         for (state, name) in [
             (MemberState::Reserved, "reserved"),

@@ -2,23 +2,16 @@
 
 mod install;
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
+pub use self::install::{InstallError, Installation};
 use crate::{
-    Support,
-    limits::snapshot_space::{Installation, NoSpace, SnapshotSize},
-    repair::RepairEvent,
-    replica::Event,
-    threads::shared::NodeShared,
+    Support, repair::RepairEvent, replica::Event, threads::shared::NodeShared,
     transport::SnapshotOffer,
 };
-use quorate_proto::raft::v1::{
-    ForwardRequest, ForwardResponse, RepairRequest, SummarizeStateRequest, SummarizeStateResponse,
-};
+use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, RepairRequest};
 use quorate_raft::Message;
-use quorate_state_machine::ReceivedRows;
-use quorate_storage::free_bytes;
-use quorate_types::{LogIndex, NodeId, lock};
+use quorate_types::{LogIndex, NodeId};
 
 /// Receives messages from the network. Clonable; no call waits. Messages are dropped if the queue
 /// is full, and Raft handles the loss. Events that must not be lost are queued separately.
@@ -63,71 +56,15 @@ impl Mailbox {
         self.shared.send(Event::SnapshotSent { peer, installed });
     }
 
-    /// Summarizes rows of the state for the sender of an incremental snapshot. Reads the disk.
+    /// A member offers a snapshot; `None` if it is not needed. Waits until an earlier installation has ended.
     ///
     /// # Errors
-    /// Why this node needs a full snapshot.
-    pub fn summarize(
+    /// Why the snapshot is refused.
+    pub async fn begin_snapshot(
         &self,
-        request: &SummarizeStateRequest,
-    ) -> Result<SummarizeStateResponse, String> {
-        self.summarize_with(request, None)
-    }
-
-    /// Like [`Mailbox::summarize`], with the rows of interrupted snapshots over the state.
-    ///
-    /// # Errors
-    /// Why this node needs a full snapshot.
-    pub fn summarize_with(
-        &self,
-        request: &SummarizeStateRequest,
-        received: Option<&ReceivedRows>,
-    ) -> Result<SummarizeStateResponse, String> {
-        let shared = &self.shared;
-        if shared.feed.head().index.is_zero() {
-            return Err("the node has no state".to_owned());
-        }
-        if shared.is_state_damaged() {
-            return Err("the state is damaged".to_owned());
-        }
-        if shared.wants_full_snapshot.load(Relaxed) {
-            return Err("an incremental snapshot has failed".to_owned());
-        }
-        let state = Arc::clone(shared.view().reader());
-        let rows =
-            received.map_or_else(|| Arc::clone(&state), |rows| rows.over(Arc::clone(&state)));
-        quorate_state_machine::summarize(rows.as_ref(), request).map_err(|error| {
-            shared.wants_full_snapshot.store(true, Relaxed);
-            error.to_string()
-        })
-    }
-
-    /// Checks that the disk has space to store and install a snapshot.
-    ///
-    /// # Errors
-    /// How much space is needed. The node's status reports it too.
-    pub fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
-        let shared = &self.shared;
-        let now = shared.clock.now();
-        let free = free_bytes(shared.data.path()).unwrap_or(u64::MAX);
-        let installation = if shared.feed.head().index.is_zero() {
-            Installation::of_new_member(shared.space.releases_blocks.load(Relaxed))
-        } else {
-            Installation::OverState
-        };
-        let mut space = lock(&shared.snapshot_space);
-        let admitted =
-            space.admit(now, size, installation, free, shared.min_free_disk.load(Relaxed));
-        shared.space.snapshot_needs.store(space.needed(now), Relaxed);
-        admitted
-    }
-
-    /// A snapshot was received. Waits until it is installed or not needed.
-    ///
-    /// # Errors
-    /// The reason why it was not accepted.
-    pub async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
-        crate::mailbox::install::receive(&self.shared, offer).await
+        offer: SnapshotOffer,
+    ) -> Result<Option<Installation>, InstallError> {
+        Installation::begin(Arc::clone(&self.shared), offer).await
     }
 
     /// A message of a repair from a member whose identity was checked. Dropped if the queue is full.

@@ -2,13 +2,13 @@
 //! delivers to [`Mailbox`]. Neither side waits for the other.
 
 use core::fmt;
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, RepairRequest};
 use quorate_raft::Message;
-use quorate_store::{Reader, StoreError};
+use quorate_store::StoreError;
 use quorate_types::{LogIndex, NodeId, Term};
 
 /// A snapshot to send: its position and its chunks.
@@ -21,10 +21,10 @@ pub struct SnapshotSource {
     pub last_term: Term,
     /// Whether the receiver has asked for it to repair its state. The sender need not lead then.
     pub is_repair: bool,
-    /// The rows for an incremental snapshot; `None` always sends a full one.
-    pub state: Option<Arc<dyn Reader>>,
-    /// Restarts the sequence of a full snapshot's chunks, which is the same each time.
-    pub chunks: Box<dyn Fn() -> SnapshotChunks + Send + Sync>,
+    /// The disk space that its rows take at the sender, in bytes.
+    pub stored_bytes: u64,
+    /// Its content. The chunks keep a view of the state until they are dropped.
+    pub chunks: SnapshotChunks,
 }
 
 /// The chunks of a snapshot, created on demand on a blocking thread.
@@ -63,9 +63,8 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
     fn answer(&self, to: NodeId, response: ForwardResponse);
 }
 
-/// A complete received snapshot whose chunks passed their CRC check. The file contains the chunks,
-/// each after its length (4 bytes, little endian).
-#[derive(Debug)]
+/// A snapshot that another member offers.
+#[derive(Clone, Copy, Debug)]
 pub struct SnapshotOffer {
     /// The leader; zero for the snapshot of a repair.
     pub from: NodeId,
@@ -75,6 +74,8 @@ pub struct SnapshotOffer {
     pub index: LogIndex,
     /// That entry's term.
     pub last_term: Term,
-    /// The file.
-    pub file: PathBuf,
+    /// The disk space that its rows take at the sender, in bytes.
+    pub stored_bytes: u64,
+    /// Whether the quorum waits for it, according to the sender's last message.
+    pub is_awaited: bool,
 }

@@ -382,7 +382,6 @@ fn peer_options(
         );
     }
     PeerOptions {
-        incoming_dir: data.incoming_path(),
         snapshot_rate: config.given.snapshot_rate,
         metrics: metrics.clone(),
         tls: certificates.peer.clone(),

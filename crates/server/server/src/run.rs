@@ -1,12 +1,13 @@
 //! Runs a node as a process: `quorate node` from start to exit.
 
+mod give_up;
 mod signals;
 
 use std::{future::Future, pin::Pin};
 
 use self::signals::{Request, Signals, Stop};
 use crate::{
-    Error, Scope, Server, Sources,
+    Error, Scope, Server, Sources, ValidConfig,
     auth::{self, Certificates},
     descriptors, join, log_time,
     reload::Reloader,
@@ -79,32 +80,55 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
     })
 }
 
+/// How one start of a node has ended.
+enum Ended {
+    Stopped,
+    /// The node has deleted its state, and must be started again to copy another (decision 25).
+    GaveUpState,
+}
+
 async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
-    let (mut settings, config) = Reloader::start(&sources).await?;
+    let (mut settings, mut config) = Reloader::start(&sources).await?;
     telemetry::init_queued(config.log_format, &config.log_level)?;
-    let mut config = config.validate()?;
+    let mut signals = Signals::take(config.stop_on_stdin_close).map_err(|reason| Error::Io {
+        what: "cannot install signal handlers".to_owned(),
+        why: reason,
+    })?;
+    while let Ended::GaveUpState = run_once(settings, config.validate()?, &mut signals).await? {
+        (settings, config) = Reloader::start(&sources).await?;
+    }
+    Ok(())
+}
+
+async fn run_once(
+    mut settings: Reloader,
+    mut config: ValidConfig,
+    signals: &mut Signals,
+) -> Result<Ended, Error> {
     memory::start(&config.given);
     descriptors::reserve(&mut config)?;
-    let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
-        Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
-    })?;
     let data_dir = config.given.data_dir.clone();
     let is_lab = config.given.lab;
     let delay = config.given.shutdown_delay;
     let mut server = tokio::select! {
         started = Server::start(config) => started?,
-        _ = signals.stop() => return Ok(()),
+        _ = signals.stop() => return Ok(Ended::Stopped),
     };
     auth::warn_if_exposed(&data_dir);
     let node = server.handle().directory().node_id;
     let mut removal = server.removed();
     // The wrong clocks of a laboratory do not affect certificates.
-    let _clock = (!is_lab).then(|| log_time::share_with_tls(server.handle().clone()));
+    let clock = (!is_lab).then(|| log_time::share_with_tls(server.handle().clone()));
     let _watchdog = supervisor::started(&server.health.registry);
     let (scope, removed) = loop {
         settings.apply(&server);
         tokio::select! {
             error = server.failed() => {
+                if matches!(error, Error::Node(quorate_replica::Error::GivesUpState)) {
+                    // These keep the data directory locked.
+                    drop((clock, removal));
+                    return give_up::give_up_state(server, &data_dir).await.map(|()| Ended::GaveUpState);
+                }
                 tracing::error!(%error, "fatal error");
                 return Err(error);
             }
@@ -142,5 +166,5 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
         telemetry::drain();
         std::process::exit(1);
     }
-    Ok(())
+    Ok(Ended::Stopped)
 }

@@ -338,7 +338,10 @@ fn load(input: &[u8], rng: &mut Rng) {
 
 #[test]
 fn fuzz_snapshots() {
-    let good = [snapshot(&Harness::new()), snapshot(&state())];
+    // Damage of a compressed snapshot rarely passes the checksums of its frames.
+    let plain = crate::snapshot::PlainWriter::new(state().store.snapshot());
+    let plain = plain.flat_map(|chunk| chunk.expect("the store works")).collect();
+    let good = [snapshot(&Harness::new()), snapshot(&state()), plain];
     Target::new("snapshots", 300)
         .allocating(64, 16 * MIB)
         .made(|rng| fuzz::mutate(&good, rng), load);

@@ -102,9 +102,6 @@ pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use shard::{ShardCounts, ShardOutage, shard_event, shard_rows};
 pub use snapshot::census::Census;
-pub use snapshot::delta::{
-    ChunkIter, Chunks, Delta, DeltaStep, DeltaWriter, ReceivedRows, is_delta, summarize,
-};
 pub use snapshot::describe::describe_rows;
 pub use snapshot::salvage::{Salvaged, Skipped};
 pub use snapshot::scrub::{describe_without_names, skip_newer_rows};

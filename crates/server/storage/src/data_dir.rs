@@ -9,8 +9,7 @@
 //! members     the peer addresses of the other members, for a repair at a start
 //! reserve     empty, but holds the disk space for one more segment of the log
 //! wal/        the log
-//! state/      the state store: rows, and incoming or delta during an installation
-//! snapshots/  snapshots on their way in
+//! state/      the state store: rows, and incoming during an installation
 //! ```
 
 use std::{
@@ -23,7 +22,6 @@ use std::{
 
 use crate::{
     Disks, Error, Identity, LOST_MEMBER, Loaded, RecoveredLog, Step, Wal, WalOptions,
-    chunk_file::open_verified_delta,
     joined::{self, JOINED_FILE},
     known_members::MEMBERS_FILE,
     reached,
@@ -33,7 +31,6 @@ use quorate_runtime::{
     os::{FlockOperation, flock},
     private,
 };
-use quorate_state_machine::Delta;
 use quorate_store::{
     Engine,
     files::{DiskFiles, blocks, sync_directory},
@@ -45,10 +42,8 @@ pub(crate) const LOCK_FILE: &str = "lock";
 const RESERVE_FILE: &str = "reserve";
 pub(crate) const WAL_DIRECTORY: &str = "wal";
 pub(crate) const STATE_DIRECTORY: &str = "state";
-const SNAPSHOT_DIRECTORY: &str = "snapshots";
 pub(crate) const STATE_FILE: &str = "rows";
 const INCOMING_FILE: &str = "incoming";
-pub(crate) const DELTA_FILE: &str = "delta";
 
 /// Whether an empty directory may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,10 +141,8 @@ impl DataDir {
             }
             None => begin(path, node_id, bootstrap)?,
         };
-        for directory in [STATE_DIRECTORY, SNAPSHOT_DIRECTORY] {
-            private::create_dir_all(&path.join(directory))
-                .map_err(|error| Error::io("create", shown(), error))?;
-        }
+        private::create_dir_all(&path.join(STATE_DIRECTORY))
+            .map_err(|error| Error::io("create", shown(), error))?;
         let disks = Disks::read(path)?.into();
         let opened = Inner { path: path.into(), identity: identity.into(), disks, lock };
         opened.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
@@ -320,16 +313,8 @@ impl DataDir {
         if blocks::allocated(&file)? < bytes { blocks::reserve(&file, 0, bytes) } else { Ok(()) }
     }
 
-    /// Whether the file system can free a part of a file, as [`crate::ChunkFile::release_through`] asks.
-    #[must_use]
-    pub fn can_release_blocks(&self) -> bool {
-        // Try it on the lock file, far beyond its end, so that nothing changes.
-        blocks::release(&self.inner.lock.0, 1 << 20, 1 << 12).is_ok()
-    }
-
     /// Opens the state store. It holds all batches up to some point that is not before the last
     /// persist. A missing store is created empty, so compare its head with the start of the log.
-    /// An interrupted merge of an incremental snapshot is completed.
     ///
     /// # Errors
     /// If the store is corrupt or of an unknown version, or if the disk fails.
@@ -339,51 +324,14 @@ impl DataDir {
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
         self.sync_state_directory()?;
-        let file = self.inner.state(DELTA_FILE);
-        if file.exists() {
-            tracing::info!("completing the installation of a snapshot");
-            open_verified_delta(&store, &file)?.merge(&store, || {}).map_err(merge_error)?;
-            self.remove_delta()?;
-        }
         Ok(Arc::new(store))
     }
 
-    /// Makes the file of a verified incremental snapshot a part of the state, by one rename. Then
-    /// calls `switched`, and merges the changes into the store, which no other thread may write. A
-    /// crash leaves the old state, or one that [`DataDir::open_state`] completes.
+    /// Makes the names of the state's files durable, and the removal of unused ones.
     ///
     /// # Errors
-    /// If the disk fails. Either state may be in force then, and the node must stop.
-    pub fn install_delta(
-        &self,
-        store: &dyn Store,
-        (delta, file): (&Delta, &Path),
-        switched: impl FnOnce(),
-    ) -> Result<(), Error> {
-        let failed = |error| Error::io("switch to", file.display().to_string(), error);
-        // After a crash, the changes must find the rows that they were made for.
-        store.persist()?;
-        File::open(file).and_then(|file| file.sync_all()).map_err(failed)?;
-        reached(Step::Durable);
-        fs::rename(file, self.inner.state(DELTA_FILE)).map_err(failed)?;
-        reached(Step::Renamed);
-        self.sync_state_directory()?;
-        reached(Step::Switched);
-        switched();
-        delta.merge(store, || reached(Step::Merging)).map_err(merge_error)?;
-        reached(Step::Merged);
-        self.remove_delta()
-    }
-
-    /// Deletes the delta and syncs the directory, because a repeated merge would undo later
-    /// entries.
-    pub(crate) fn remove_delta(&self) -> Result<(), Error> {
-        let file = self.inner.state(DELTA_FILE);
-        remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
-        self.sync_state_directory()
-    }
-
-    pub(crate) fn sync_state_directory(&self) -> Result<(), Error> {
+    /// If the disk fails.
+    pub fn sync_state_directory(&self) -> Result<(), Error> {
         let directory = self.inner.path.join(STATE_DIRECTORY);
         sync_directory(&directory)
             .map_err(|error| Error::io("sync", directory.display().to_string(), error))
@@ -426,12 +374,6 @@ impl DataDir {
         switched.map_err(|error| Error::io("switch to", from.display().to_string(), error))?;
         reached(Step::Switched);
         Ok(())
-    }
-
-    /// The directory for received snapshots that are not installed yet.
-    #[must_use]
-    pub fn incoming_path(&self) -> PathBuf {
-        self.inner.path.join(SNAPSHOT_DIRECTORY)
     }
 }
 
@@ -540,13 +482,6 @@ pub(crate) fn lock(path: &Path) -> Result<Lock, Error> {
 #[must_use]
 pub fn with_advice(error: StoreError) -> StoreError {
     if error.is_corruption() { error.with_advice(LOST_MEMBER) } else { error }
-}
-
-fn merge_error(error: StoreError) -> StoreError {
-    error.with_advice(
-        "the next start completes the snapshot, and needs twice the size of state/delta as free \
-         space: never delete that file",
-    )
 }
 
 fn remove(path: &Path) -> io::Result<()> {

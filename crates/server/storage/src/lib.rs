@@ -1,11 +1,10 @@
 //! Everything that a node keeps on its disk.
 //!
-//! The [data directory](DataDir) contains the node's identity, the consensus [log](Wal), the file of the
-//! [state store](quorate_store), and received snapshots. Every format has a version, and an
+//! The [data directory](DataDir) contains the node's identity, the consensus [log](Wal), and the file of the
+//! [state store](quorate_store). Every format has a version, and an
 //! unknown version is rejected. Errors name the file.
 
 pub mod backup;
-mod chunk_file;
 mod data_dir;
 mod disks;
 mod draft;
@@ -14,12 +13,12 @@ mod error;
 mod fuzz;
 mod history;
 mod identity;
+mod incoming;
 mod inspect;
 mod joined;
 mod known_members;
 mod peer_addresses;
 mod probe;
-mod received;
 mod repair;
 pub mod saved_rows;
 mod sealed;
@@ -27,17 +26,17 @@ mod space;
 mod steps;
 mod wal;
 
-pub use chunk_file::ChunkFile;
 pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, with_advice};
 pub use disks::Disks;
 pub use draft::record_draft;
 pub use error::{Error, LOST_MEMBER, lost_member};
 pub use history::{recent_repairs, recent_restarts, record_repair, record_start};
 pub use identity::Identity;
+pub use incoming::{IncomingState, LoadError, LoadedState, space_floor};
 pub use inspect::check_owner;
 pub use known_members::KnownMembers;
 pub use probe::{StorageProbe, StorageProblem};
-pub use space::{disk_bytes, free_bytes};
+pub use space::free_bytes;
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::KILL_AT;
 pub use steps::{Step, reached};

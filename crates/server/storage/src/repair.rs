@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, fs, io, path::Path};
 
 use crate::{
-    DataDir, Disks, Error, KnownMembers, PendingState,
+    DataDir, Disks, Error, KnownMembers,
     data_dir::{STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY, lock},
     disks::DISKS_FILE,
     error::BAD_BYTES_MAX,
@@ -81,15 +81,6 @@ impl DataDir {
             }
         }
         Ok(())
-    }
-
-    /// Like [`DataDir::switch_state`], for a state that could not be opened.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn replace_lost_state(&self, pending: PendingState) -> Result<(), Error> {
-        self.remove_delta()?;
-        self.switch_state(pending)
     }
 }
 

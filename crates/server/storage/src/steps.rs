@@ -17,10 +17,6 @@ pub enum Step {
     Renamed,
     /// The new store is the node's state.
     Switched,
-    /// A part of an incremental snapshot is merged into the store, durably.
-    Merging,
-    /// The whole incremental snapshot is merged; its file still exists.
-    Merged,
     /// The node uses the new state.
     Opened,
     /// The log was reset to the snapshot; not synced.

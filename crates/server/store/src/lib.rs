@@ -20,7 +20,7 @@ mod store;
 pub use damage::{Found, scan_readable};
 pub use engine::{Engine, EngineOptions, limit_memory, owner_of, read_only};
 pub use error::{Damage, StoreError};
-pub use frames::compressed_blocks;
+pub use frames::{compress_frame, compressed_blocks, decompress_frame};
 pub use memory::MemoryStore;
 pub use overlay::Overlay;
 pub use store::{

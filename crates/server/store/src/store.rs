@@ -211,6 +211,12 @@ pub trait Store: Reader + fmt::Debug + 'static {
         0
     }
 
+    /// The disk space that the rows take, in bytes, as of the last persist. It includes neither free
+    /// pages nor checkpoints. The call is cheap.
+    fn stored_bytes(&self) -> u64 {
+        0
+    }
+
     /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last
     /// persist. It includes the long keys that stay in memory of other tables. The call is cheap.
     fn index_bytes(&self) -> u64 {

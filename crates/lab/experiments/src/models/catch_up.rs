@@ -1,4 +1,4 @@
-//! A follower that returns after an absence, and catches up from the log or by an incremental
+//! A follower that returns after an absence, and catches up from the log or by a
 //! snapshot while a client keeps writing.
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::recorder::{Finding, Recorder, list};
 use quorate_proto::{command::v1::command::Op, kv::v1::CompactRequest};
-use quorate_state_machine::{Delta, DeltaWriter, Machine, MachineConfig, SnapshotWriter};
+use quorate_state_machine::{Machine, MachineConfig, SnapshotLoader, SnapshotWriter};
 use quorate_timeline::Event;
 
 const LEADER: u64 = 1;
@@ -35,6 +35,8 @@ pub(crate) struct CatchUp {
     /// How long a snapshot travels.
     #[serde(deserialize_with = "millis")]
     transfer_ms: u64,
+    /// Whether the follower loads a snapshot into a new store, and not over its old rows.
+    new_store: bool,
 }
 
 impl CatchUp {
@@ -58,19 +60,19 @@ impl CatchUp {
             }
             self.write(&mut scene, &mut leader);
             let behind = leader.log.len() as u64 - follower.head().index.value();
-            if let Some((_, delta)) = snapshot.take_if(|(arrival, _)| *arrival <= now) {
-                install(delta, &mut follower);
+            if let Some((_, bytes)) = snapshot.take_if(|(arrival, _)| *arrival <= now) {
+                self.install(&bytes, &mut follower);
                 let index = follower.head().index;
                 let more = replicate(&leader, &mut follower);
                 scene.step(format!(
-                    "The follower merges the snapshot of index {index}, then applies \
+                    "The follower loads the snapshot of index {index}, then applies \
                      {more} newer entries."
                 ));
             } else if snapshot.is_some() {
                 scene.flow(LEADER, FOLLOWER, "snapshot");
             } else if !self.absent.covers(now) && behind > self.retained_entries {
-                let delta = compare(&mut scene, &leader.machine, &follower, behind);
-                snapshot = Some((now + self.transfer_ms, delta));
+                let bytes = send(&mut scene, &leader.machine, behind);
+                snapshot = Some((now + self.transfer_ms, bytes));
             } else if !self.absent.covers(now) {
                 scene.flow(LEADER, FOLLOWER, "append");
                 replicate(&leader, &mut follower);
@@ -88,6 +90,16 @@ impl CatchUp {
         }
         let finding = evaluate(&mut scene, &leader.machine, &follower);
         scene.conclude("replicas-agree", finding)
+    }
+
+    fn install(&self, snapshot: &[u8], follower: &mut Machine) {
+        if self.new_store {
+            *follower = empty_machine();
+        }
+        let store = Arc::clone(follower.store());
+        let mut loader = SnapshotLoader::new(store.as_ref());
+        loader.feed(snapshot).and_then(|()| loader.finish()).expect("the snapshot is intact");
+        *follower = Machine::open(store, MachineConfig::default()).expect(IN_MEMORY);
     }
 
     fn write(&self, scene: &mut Recorder, leader: &mut Service) {
@@ -113,25 +125,14 @@ fn replicate(leader: &Service, follower: &mut Machine) -> usize {
     entries.len()
 }
 
-fn compare(scene: &mut Recorder, leader: &Machine, follower: &Machine, behind: u64) -> Delta {
-    let writer = DeltaWriter::new(leader.store().snapshot(), 1);
-    let chunks = writer.chunks_for(follower.store().snapshot().as_ref()).expect(IN_MEMORY);
-    let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
-    let full = SnapshotWriter::new(leader.store().snapshot());
-    let full: usize = full.map(|chunk| chunk.expect(IN_MEMORY).len()).sum();
+fn send(scene: &mut Recorder, leader: &Machine, behind: u64) -> Vec<u8> {
     scene.flow(LEADER, FOLLOWER, "snapshot");
     scene.step(format!(
-        "The follower lacks {behind} entries, more than the leader has kept. The leader sends the \
-         rows that differ: {bytes} bytes. Its whole state has {full}."
+        "The follower lacks {behind} entries, more than the leader has kept. The leader sends all \
+         rows of its state."
     ));
-    Delta::open(chunks).expect("the chunks are intact")
-}
-
-fn install(mut delta: Delta, follower: &mut Machine) {
-    let store = Arc::clone(follower.store());
-    delta.verify(store.snapshot()).expect("the follower has not changed since the comparison");
-    delta.merge(store.as_ref(), || {}).expect(IN_MEMORY);
-    *follower = Machine::open(store, MachineConfig::default()).expect(IN_MEMORY);
+    let chunks = SnapshotWriter::new(leader.store().snapshot());
+    chunks.flat_map(|chunk| chunk.expect(IN_MEMORY)).collect()
 }
 
 fn evaluate(scene: &mut Recorder, leader: &Machine, follower: &Machine) -> Finding {

@@ -206,7 +206,7 @@ fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settin
         deletion_limits: features.deletion_limits,
         disk_troubles: features.disk_troubles,
         event_limits: features.event_limits,
-        deltas: features.deltas,
+        tight_disks: features.tight_disks,
         upgrades: features.upgrades,
         probes: features.probes,
         queries: features.queries,

@@ -40,7 +40,7 @@ pub(super) struct Features {
     /// Additional clients change a configuration document.
     pub(super) documents: bool,
     pub(super) deletion_limits: bool,
-    pub(super) deltas: bool,
+    pub(super) tight_disks: bool,
     pub(super) disk_troubles: bool,
     pub(super) event_limits: bool,
     pub(super) failing_loads: bool,
@@ -74,19 +74,21 @@ impl Features {
         let rot = chance(15) && !file_damage;
         // A lease and a saga end with a deletion, which a limit may refuse until an operator compacts.
         let needs_deletions = matches!(workload, Workload::Leases | Workload::Transactions);
+        let panics = chance(15) && !file_damage;
         let mut features = Self {
             workload,
             member_changes,
             file_damage,
             rot,
-            panics: chance(15) && !file_damage,
+            panics,
             small_limits: chance(33),
             append_conditions: chance(25),
             consumers: chance(25),
             contenders: chance(25),
             documents: chance(25),
             deletion_limits: chance(10) && !needs_deletions,
-            deltas: chance(70),
+            // The models of damage and of upgrades expect that a member keeps its rows.
+            tight_disks: chance(25) && !(file_damage || rot || panics || upgrades),
             disk_troubles: false,
             event_limits: chance(50),
             failing_loads: chance(67) && workload == Workload::Shards,

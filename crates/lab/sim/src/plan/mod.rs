@@ -137,9 +137,9 @@ pub struct Settings {
     /// Whether instances change their health, by probes and by their own reports.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub probes: bool,
-    /// Whether a member that has a state receives incremental snapshots.
+    /// Whether a member that needs a snapshot gives up its state if it may, and copies another.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub deltas: bool,
+    pub tight_disks: bool,
     /// Whether persistent queries run. The history does not have their events, so such a plan must
     /// have no readers, and no intents that append or read events.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

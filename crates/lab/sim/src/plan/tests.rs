@@ -46,8 +46,8 @@ fn every_fault_is_drawn_and_a_majority_of_disks_spared() {
 #[test]
 fn low_and_high_seeds_each_have_plans_with_and_without_every_feature() {
     // A plan omits these settings unless it has the feature.
-    let features = "deletion_limits deltas event_limits failing_loads founders groups leases probes \
-        disk_troubles queries shards stored_log_bytes tenants topics transactions upgrades";
+    let features = "deletion_limits event_limits failing_loads founders groups leases probes \
+        disk_troubles queries shards stored_log_bytes tenants tight_disks topics transactions upgrades";
     for first in [0, 20_000_000] {
         let settings = |seed| serde_json::to_value(draw(seed).settings).expect("they are JSON");
         let drawn: Vec<_> = (first..first + 300).map(settings).collect();

@@ -10,15 +10,15 @@ use crate::{
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, RoleKind, SendSnapshot};
 use quorate_replica::{
+    SnapshotOffer,
     replica::{Event, Installed, Loaded},
     threads::complete::{self, Callers, ENTRIES_PER_BATCH, Learned, complete, feed_head, learn},
 };
 use quorate_state_machine::{
-    Applied, ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader,
-    SnapshotWriter, View, is_delta,
+    Applied, ApplyError, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter, View,
 };
 use quorate_store::{Store, StoreError};
-use quorate_types::{Duration, NodeId};
+use quorate_types::{Duration, Incarnation, LogIndex, NodeId};
 
 use super::{
     World, WorldEvent,
@@ -221,18 +221,10 @@ impl World {
     fn send_snapshot(&mut self, node: usize, send: SendSnapshot, is_repair: bool) {
         let process = self.nodes[node].process.as_deref().expect("it runs");
         let Head { index, term: last_term, .. } = *process.machine.head();
-        let receiver = self.nodes.get(place(send.to)).and_then(|node| node.process.as_deref());
-        let takes_delta = |receiver: &&Process| {
-            let is_behind = (1..index.value()).contains(&receiver.machine.head().index.value());
-            self.plan.settings.deltas && is_behind && !is_repair && !receiver.is_state_damaged()
-        };
-        let delta = receiver.filter(takes_delta).and_then(|receiver| {
-            let writer = DeltaWriter::new(process.store.snapshot(), index.value());
-            writer.chunks_for(receiver.store.as_ref()).ok()
-        });
-        self.counts.add_events("incremental snapshots sent", delta.is_some().into());
-        let whole = || SnapshotWriter::new(process.store.snapshot()).map(Result::ok).collect();
-        let Some(chunks) = delta.or_else(whole).filter(|_| !process.is_state_damaged()) else {
+        let writer = SnapshotWriter::new(process.store.snapshot());
+        let chunks =
+            if process.is_state_damaged() { None } else { writer.map(Result::ok).collect() };
+        let Some(chunks) = chunks else {
             assert!(process.store.was_damaged(), "an intact state is readable");
             self.counts.count("snapshots that meet damage");
             return self.give(node, Event::SnapshotSent { peer: send.to, installed: None });
@@ -249,22 +241,16 @@ impl World {
         node: usize,
         transfer: Transfer,
     ) -> Result<(), Broken> {
-        let Some(process) = self.nodes[node].process.as_deref_mut() else {
-            return Ok(());
-        };
+        let Some(process) = self.nodes[node].process.as_deref() else { return Ok(()) };
         if !needs(process, &transfer) {
             self.transfer_ends(node, &transfer, !transfer.is_repair);
             return Ok(());
         }
-        let loaded = load(&transfer, &process.store);
-        if matches!(
-            loaded,
-            Err(SnapshotError::BaseChanged | SnapshotError::Store(StoreError::Damaged(_)))
-        ) {
-            self.transfer_ends(node, &transfer, false);
+        if self.plan.settings.tight_disks && self.may_give_up_state(node, &transfer) {
+            self.give_up_state(node);
             return Ok(());
         }
-        let (head, store) = loaded.map_err(|error| {
+        let (head, store) = load(&transfer, self.nodes[node].store.owner).map_err(|error| {
             Broken::new("snapshot-loads", format!("a snapshot cannot be loaded: {error}"))
         })?;
         if (head.index, head.term) != (transfer.index, transfer.last_term) {
@@ -272,9 +258,36 @@ impl World {
             return Err(Broken::new("snapshot-loads", message));
         }
         store.persist().expect("its disk is new");
+        let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         process.jobs.push_back(ApplyJob::Install(Box::new(transfer), store));
         self.work(node);
         Ok(())
+    }
+
+    fn may_give_up_state(&self, node: usize, transfer: &Transfer) -> bool {
+        let process = self.nodes[node].process.as_deref().expect("it runs");
+        let sender = self.nodes[transfer.from].process.as_deref();
+        let offer = SnapshotOffer {
+            from: NodeId::new(if transfer.is_repair { 0 } else { transfer.from as u64 + 1 }),
+            term: transfer.term,
+            index: transfer.index,
+            last_term: transfer.last_term,
+            stored_bytes: 0,
+            is_awaited: !sender
+                .is_some_and(|sender| sender.replica.raft().has_quorum_without_snapshots()),
+        };
+        offer.permits_giving_up(process.replica.status())
+    }
+
+    /// Stops a node and deletes its state. Its next start finds the state lost.
+    fn give_up_state(&mut self, node: usize) {
+        self.die(node, "gives up its state");
+        self.counts.count("states given up");
+        let me = &mut self.nodes[node];
+        me.store = Arc::new(SimStore::new(me.store.owner));
+        me.evicted = LogIndex::ZERO;
+        me.has_given_up_state = true;
+        self.after(Duration::ZERO, WorldEvent::Start { node });
     }
 
     fn install(
@@ -298,8 +311,7 @@ impl World {
             Ok(machine) => machine,
             Err(error) => return self.too_old(node, error.message()),
         };
-        let is_whole = !is_delta(&transfer.chunks[0]);
-        let events = process.repairs.hold.installed(Arc::clone(process.machine.store()), is_whole);
+        let events = process.repairs.hold.installed(Arc::clone(process.machine.store()));
         process.inbox.extend(events.map(Event::Repair));
         process.apply_kept();
         if !process.held.is_empty() {
@@ -356,16 +368,9 @@ fn needs(process: &Process, transfer: &Transfer) -> bool {
     }
 }
 
-/// The state that results from a snapshot at a node with the state `old`.
-fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), SnapshotError> {
-    if is_delta(&transfer.chunks[0]) {
-        let mut delta = Delta::open(transfer.chunks.clone())?;
-        let head = delta.verify(old.snapshot())?;
-        let store = old.fork()?;
-        delta.merge(&store, || {})?;
-        return Ok((head, Arc::new(store)));
-    }
-    let store = Arc::new(SimStore::new(old.owner));
+/// The state in a snapshot.
+fn load(transfer: &Transfer, owner: Incarnation) -> Result<(Head, Arc<SimStore>), SnapshotError> {
+    let store = Arc::new(SimStore::new(owner));
     let mut loader = SnapshotLoader::new(store.as_ref());
     transfer.chunks.iter().try_for_each(|chunk| loader.feed(chunk))?;
     Ok((loader.finish()?, store))

@@ -65,6 +65,8 @@ pub(super) struct Node {
     pub(super) evicted: LogIndex,
     /// The highest index up to which its state has ever been durable.
     pub(super) persisted: LogIndex,
+    /// Whether the node has ever deleted its state for lack of space.
+    pub(super) has_given_up_state: bool,
     /// The index of the last snapshot that it has installed.
     pub(super) installed: Option<LogIndex>,
     /// The indexes of the retained bases that a fault has destroyed as a whole.
@@ -244,6 +246,7 @@ impl Node {
             in_flight: Vec::new(),
             evicted: LogIndex::ZERO,
             persisted: LogIndex::ZERO,
+            has_given_up_state: false,
             installed: None,
             destroyed_bases: Vec::new(),
             boots: 0,

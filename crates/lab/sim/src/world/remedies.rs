@@ -23,7 +23,7 @@ impl World {
     /// Handles a start that has failed because the state is lost.
     pub(super) fn replace_state(&mut self, node: usize, error: &dyn Display) -> Result<(), Broken> {
         let me = &self.nodes[node];
-        if !me.damaged && !me.store.was_damaged() {
+        if !me.damaged && !me.store.was_damaged() && !me.has_given_up_state {
             return Err(intact_disk_refused(node, error));
         }
         match Wal::open(me.files.clone(), me.wal_options(&self.plan.settings)) {

@@ -48,7 +48,7 @@ impl Process {
         }
     }
 
-    /// Whether no snapshot can be made of the state, and no incremental one applied to it.
+    /// Whether no snapshot can be made of the state.
     pub(super) fn is_state_damaged(&self) -> bool {
         self.replica.is_state_damaged() || !self.store.damage().is_empty()
     }

@@ -18,14 +18,13 @@ use quorate_raft::{
     Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Message, Payload,
 };
 use quorate_replica::{
-    self as node, Directory, NodeOptions, Running, SnapshotOffer, SnapshotSource, Transport, Tuning,
+    self as node, Directory, InstallError, NodeOptions, Running, SnapshotOffer, SnapshotSource,
+    Transport, Tuning,
 };
-use quorate_state_machine::{
-    COMMAND_VERSION, DeltaWriter, Machine, MachineConfig, SnapshotWriter, View,
-};
+use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig, SnapshotWriter, View};
 use quorate_storage::{Bootstrap, DataDir, Step, WalOptions};
 use quorate_store::MemoryStore;
-use quorate_store::{Batch, Store};
+use quorate_store::Store;
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Term};
 
 const ME: NodeId = NodeId::new(1);
@@ -50,16 +49,6 @@ const STEPS: [Step; 9] = [
     Step::Opened,
     Step::LogWritten,
     Step::LogSynced,
-];
-
-const DELTA_STEPS: [Step; 7] = [
-    Step::Durable,
-    Step::Renamed,
-    Step::Switched,
-    Step::Merging,
-    Step::Merged,
-    Step::Opened,
-    Step::LogWritten,
 ];
 
 #[derive(Debug)]
@@ -121,26 +110,11 @@ fn state_of(entries: &[Entry]) -> Arc<dyn Store> {
     store
 }
 
-/// A state's snapshot as it is kept while it arrives.
-fn received(state: &dyn Store) -> Vec<u8> {
-    file_of(SnapshotWriter::new(state.snapshot()).map(|chunk| chunk.expect("reads")))
+fn snapshot(state: &dyn Store) -> Vec<u8> {
+    SnapshotWriter::new(state.snapshot()).flat_map(|chunk| chunk.expect("reads")).collect()
 }
 
-/// The same for the changes from a state to the new one.
-fn changes_since(old: &dyn Store) -> Vec<u8> {
-    file_of(DeltaWriter::new(state(NEW).snapshot(), 7).chunks_for(old).expect("reads"))
-}
-
-fn file_of(chunks: impl IntoIterator<Item = Bytes>) -> Vec<u8> {
-    let mut file = Vec::new();
-    for chunk in chunks {
-        file.extend(u32::try_from(chunk.len()).expect("small").to_le_bytes());
-        file.extend(chunk);
-    }
-    file
-}
-
-/// A node's directory with the old state and a longer log, and a snapshot of the new state.
+/// A node's directory with the old state and a longer log.
 fn prepare_dir(dir: &Path) {
     let data = DataDir::open(&dir.join("node"), ME, Bootstrap::Yes).expect("it is free");
     let store = data.open_state().expect("an empty state");
@@ -158,7 +132,6 @@ fn prepare_dir(dir: &Path) {
     };
     wal.append(&append).expect("the disk is well");
     wal.sync().expect("the disk is well");
-    fs::write(dir.join("snapshot"), received(&*state(NEW))).expect("writes");
 }
 
 fn start(dir: &Path) -> Running {
@@ -184,16 +157,22 @@ fn start_on(dir: &Path, consensus: tokio::runtime::Handle) -> Running {
     .expect("it starts")
 }
 
-/// Offers a copy of the file, because an installation uses it up.
-fn offer(dir: &Path) -> SnapshotOffer {
-    fs::copy(dir.join("snapshot"), dir.join("offered")).expect("it is copied");
-    SnapshotOffer {
-        from: NodeId::new(2),
-        term: TERM,
-        index: LogIndex::new(NEW),
-        last_term: TERM,
-        file: dir.join("offered"),
+const OFFER: SnapshotOffer = SnapshotOffer {
+    from: NodeId::new(2),
+    term: TERM,
+    index: LogIndex::new(NEW),
+    last_term: TERM,
+    stored_bytes: 0,
+    is_awaited: false,
+};
+
+async fn install(node: &Running, offer: SnapshotOffer, bytes: &[u8]) -> Result<(), InstallError> {
+    let begun = node.handle().mailbox().begin_snapshot(offer).await?;
+    let Some(mut installation) = begun else { return Ok(()) };
+    for chunk in bytes.chunks(500) {
+        installation.load(Bytes::copy_from_slice(chunk), false).await?;
     }
+    installation.finish().await
 }
 
 /// Not a test of its own: the process that dies.
@@ -202,58 +181,15 @@ fn offer(dir: &Path) -> SnapshotOffer {
 #[ignore = "run by the test of every step, which tells it where to die"]
 async fn dies_at_a_step() {
     let step = env::var(STEP).expect("the parent says where");
-    let step = STEPS
-        .into_iter()
-        .chain(DELTA_STEPS)
-        .find(|known| format!("{known:?}") == step)
-        .expect("it is one");
+    let step = STEPS.into_iter().find(|known| format!("{known:?}") == step).expect("it is one");
     let dir = env::var(DIR).expect("the parent says in which directory");
     quorate_storage::KILL_AT.set(step).expect("it is set once");
     let node = start(Path::new(&dir));
-    let taken = node.handle().mailbox().snapshot_received(offer(Path::new(&dir))).await;
-    taken.expect("it is installed");
+    install(&node, OFFER, &snapshot(&*state(NEW))).await.expect("it is installed");
     // The log is written by a thread of its own.
     tokio::time::timeout(Duration::from_secs(20), core::future::pending::<()>())
         .await
         .expect("the step is reached");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/slow runs it"]
-async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one_whole() {
-    crash_at(&STEPS, &received(&*state(NEW))).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: .ci/slow runs it"]
-async fn a_crash_at_any_step_of_a_merge_leaves_the_old_state_or_the_new_one_whole() {
-    crash_at(&DELTA_STEPS, &changes_since(&*state(OLD))).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
-    let dir = tempfile::tempdir().expect("a directory");
-    prepare_dir(dir.path());
-    let node = start(dir.path());
-    let mailbox = node.handle().mailbox();
-    // As after a collision of hashes, the sender omits a row that the node lacks.
-    let incomplete = |base| {
-        let (assumed, (key, value)) = (state(base), rows(&*state(NEW)).pop().expect("a row"));
-        assumed.commit(Batch { rows: vec![(key, Some(value))] }).expect("writes");
-        changes_since(&*assumed)
-    };
-    for (file, index, summarizes) in [
-        // The state has moved since the comparison, which may explain the result.
-        (incomplete(OLD - 1), OLD, true),
-        (incomplete(OLD), OLD, false),
-        (received(&*state(NEW)), NEW, true),
-    ] {
-        fs::write(dir.path().join("snapshot"), file).expect("writes");
-        assert_eq!(mailbox.snapshot_received(offer(dir.path())).await.is_ok(), index == NEW);
-        assert_eq!(node.handle().view().head().expect("reads").index.value(), index);
-        assert_eq!(mailbox.summarize(&Default::default()).is_ok(), summarizes);
-    }
-    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -275,32 +211,10 @@ async fn a_stopped_node_has_released_its_directory() {
     assert!(!is_in_use);
 }
 
-#[test]
-#[ignore = "slow: .ci/slow runs it"]
-fn a_damaged_delta_of_an_interrupted_merge_is_refused_with_the_remedy() {
-    let dir = died_at(Step::Merging, &changes_since(&*state(OLD)));
-    let file = dir.path().join("node/state/delta");
-    let whole = fs::read(&file).expect("the merge has not ended");
-    let places = || (0..whole.len()).step_by(whole.len().div_ceil(20)).chain([whole.len() - 1]);
-    let cut = places().map(|len| whole[..len].to_vec());
-    let flipped = places().map(|at| [&whole[..at], &[whole[at] ^ 4], &whole[at + 1..]].concat());
-    let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
-    for damaged in cut.chain(flipped).map(Some).chain([None]) {
-        match damaged {
-            Some(bytes) => fs::write(&file, bytes).expect("writes"),
-            None => fs::remove_file(&file).expect("it is there"),
-        }
-        let open = || Ok(Machine::open(data.open_state()?, MachineConfig::default())?);
-        let error: node::Error = open().expect_err("the state is incomplete");
-        assert!(error.to_string().contains("quorate cluster replace"), "{error}");
-    }
-}
-
 /// The directory of a process that died at a step of the installation of a snapshot.
-fn died_at(step: Step, snapshot: &[u8]) -> tempfile::TempDir {
+fn died_at(step: Step) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     prepare_dir(dir.path());
-    fs::write(dir.path().join("snapshot"), snapshot).expect("writes");
     let child = Command::new(env::current_exe().expect("this program"))
         .args(["install::dies_at_a_step", "--exact", "--ignored"])
         .env(STEP, format!("{step:?}"))
@@ -313,10 +227,12 @@ fn died_at(step: Step, snapshot: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-async fn crash_at(steps: &[Step], snapshot: &[u8]) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one_whole() {
     let (old, new) = (rows(&*state(OLD)), rows(&*state(NEW)));
-    for &step in steps {
-        let dir = died_at(step, snapshot);
+    for step in STEPS {
+        let dir = died_at(step);
         let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
         let found = rows(&*data.open_state().expect("the state opens"));
         let expected = if step < Step::Renamed { &old } else { &new };
@@ -339,7 +255,7 @@ async fn crash_at(steps: &[Step], snapshot: &[u8]) {
 /// A node that starts there has the new state once the snapshot is offered.
 async fn catches_up(dir: &Path, step: Step) {
     let node = start(dir);
-    let taken = node.handle().mailbox().snapshot_received(offer(dir)).await;
+    let taken = install(&node, OFFER, &snapshot(&*state(NEW))).await;
     assert_eq!(taken, Ok(()), "{step:?}");
     let head = node.handle().view().head().expect("reads");
     assert_eq!((head.index, head.term), (LogIndex::new(NEW), TERM), "{step:?}");
@@ -350,31 +266,28 @@ async fn catches_up(dir: &Path, step: Step) {
 async fn a_damaged_snapshot_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     prepare_dir(dir.path());
-    let whole = fs::read(dir.path().join("snapshot")).expect("reads");
+    let whole = snapshot(&*state(NEW));
     let node = start(dir.path());
-    let mailbox = node.handle().mailbox();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     let mut unnamed = entries(NEW);
     unnamed[0].payload = Payload::Noop;
     let cases = [
-        (flipped, "the hash does not fit"),
+        (flipped, "corrupt snapshot"),
         (whole[..whole.len() / 2].to_vec(), ""),
         (Vec::new(), "it ends early"),
-        (received(&*state_of(&unnamed)), "names no members"),
+        (snapshot(&*state_of(&unnamed)), "names no members"),
     ];
-    for (file, words) in cases {
-        fs::write(dir.path().join("snapshot"), file).expect("writes");
-        let refusal = mailbox.snapshot_received(offer(dir.path())).await.expect_err("refused");
-        assert!(refusal.contains(words), "{refusal}");
+    for (bytes, words) in cases {
+        let refusal = install(&node, OFFER, &bytes).await.expect_err("refused");
+        assert!(refusal.to_string().contains(words), "{refusal}");
         assert_eq!(node.handle().view().head().expect("reads").index, LogIndex::new(OLD));
+        assert!(!dir.path().join("node/state/incoming").exists(), "its space is free again");
     }
-    fs::write(dir.path().join("snapshot"), &whole).expect("writes");
-    let other = SnapshotOffer { index: LogIndex::new(NEW + 1), ..offer(dir.path()) };
-    let refusal = mailbox.snapshot_received(other).await.expect_err("it says another index");
-    assert!(refusal.contains("but it contains"), "{refusal}");
-    assert_eq!(mailbox.snapshot_received(offer(dir.path())).await, Ok(()));
-    drop(mailbox);
+    let other = SnapshotOffer { index: LogIndex::new(NEW + 1), ..OFFER };
+    let refusal = install(&node, other, &whole).await.expect_err("it says another index");
+    assert!(refusal.to_string().contains("but it contains"), "{refusal}");
+    assert_eq!(install(&node, OFFER, &whole).await, Ok(()));
     node.stop().await;
     let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
     let store = data.open_state().expect("the state opens");

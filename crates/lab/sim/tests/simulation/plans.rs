@@ -99,7 +99,6 @@ families! {
     consumers: |plan| has_intent(plan, |intent| matches!(intent, Intent::Consume { .. }));
     contenders: |plan| has_intent(plan, |intent| matches!(intent, Intent::Contend { .. }));
     deletion_limits: |plan| plan.settings.deletion_limits && has_short_disk(plan);
-    deltas: |plan| plan.settings.deltas;
     disk_troubles: |plan| plan.settings.disk_troubles;
     documents: |plan| has_intent(plan, |intent| matches!(intent, Intent::Configure { .. }));
     failing_loads: |plan| plan.settings.failing_loads;

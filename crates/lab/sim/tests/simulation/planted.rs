@@ -179,11 +179,6 @@ planted! {
 }
 
 planted! {
-    in plans::deltas;
-    an_incremental_snapshot_that_deletes_nothing: DeltaKeepsDeletedRows by "state-machine-safety";
-}
-
-planted! {
     in plans::small_limits;
     a_large_deletion_that_takes_effect_in_steps: DeletedKeysStayVisible by "deletion-is-whole";
     a_watch_that_passes_a_large_deletion: WatchPassesDeletion by "deletion-is-whole";
@@ -262,7 +257,6 @@ planted! {
     keys_that_take_the_quota_of_events: NonEventQuotaIgnored by "quota-holds" | "events-leave-reserve";
     a_deletion_without_an_audit_event: DeletionNotAudited by "audit-once";
     a_last_administrator_that_is_removed: LastAdministratorRemoved by "administrator-remains";
-    a_snapshot_that_keeps_old_credentials: DeltaKeepsCredentials by "rights-on-every-node" | "state-machine-safety";
 }
 
 planted! {

@@ -149,12 +149,12 @@ async fn stream(
         end.bytes += data.len() as u64;
         let crc32c = crc32c::crc32c(&data);
         let part = Part::Chunk(SnapshotChunk { data, crc32c });
-        send(&queue, part, started + time_limit(end.bytes)).await?;
+        send(&queue, part, started + time_limit(writer.plain_bytes())).await?;
     }
-    send(&queue, Part::End(end), started + time_limit(end.bytes)).await
+    send(&queue, Part::End(end), started + time_limit(writer.plain_bytes())).await
 }
 
-/// The time limit for reading this many bytes.
+/// The time limit for reading this many bytes, counted before their compression.
 fn time_limit(bytes: u64) -> Duration {
     TIME_LIMIT_MIN + Duration::from_millis(bytes.saturating_mul(1_000) / BYTES_PER_SECOND_MIN)
 }

@@ -10,9 +10,6 @@ use quorate_proto::cluster::v1::{
 };
 use quorate_types::{Duration, LogTime};
 
-/// The share of the largest replaceable state from which on a disk counts as filling up, in percent.
-const STATE_WARNING_PERCENT: u64 = 80;
-
 /// A larger difference between two clocks is a problem, as it is in the leader's log.
 const CLOCK_DEVIATION_MAX: Duration = Duration::from_secs(5);
 
@@ -262,18 +259,9 @@ fn damage(node: &NodeStatus) -> Option<Problem> {
 }
 
 fn filling(node: &NodeStatus) -> Option<Problem> {
-    let state = node.state_bytes;
-    let largest = node.replaceable_state_bytes;
     let free = node.disk_free_bytes;
     let reserved = node.disk_events_min_free_bytes;
-    let text = if largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT {
-        format!(
-            "has {} MiB of state, and a replacement with a disk of its size can receive {} MiB at \
-             most: enlarge the disks, or delete data",
-            state >> 20,
-            largest >> 20
-        )
-    } else if (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free)
+    let text = if (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free)
         && reserved > 0
         && !has(node, Alarm::NoSpace)
         && !has(node, Alarm::NoSpaceForEvents)

@@ -31,7 +31,6 @@ pub(super) fn transport_of(data: &DataDir) -> Arc<PeerTransport> {
     let peers = [ONE, TWO].map(|node| (node, Peer::default())).into();
     let directory = Directory::new(ONE, disk(1), String::new(), String::new(), None, peers);
     let options = PeerOptions {
-        incoming_dir: data.path().to_owned(),
         snapshot_rate: 0,
         metrics: Metrics::new(),
         tls: None,

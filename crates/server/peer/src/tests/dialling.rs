@@ -11,7 +11,6 @@ use quorate_proto::{
     cluster::v1::FailingLink,
     raft::v1::{AwaitCallbacksRequest, TunnelRequest},
 };
-use quorate_replica::SnapshotSource;
 
 /// An address that refuses connections.
 const DEAD: &str = "127.0.0.1:1";
@@ -51,15 +50,11 @@ async fn carries_everything(one: &mut Node, two: &mut Node) {
     until("forward lane", || one.transport.forward(TWO, read.clone())).await;
     two.wait("forward", |event| matches!(event, Event::Forwarded(ONE, _)).then_some(())).await;
     one.transport.node_status(TWO, Instant::now() + DEADLINE).await.unwrap();
-    let (index, term) = (LogIndex::new(50), TERM);
-    let chunks = || (0..4_u8).map(|number| Ok(vec![number; 200_000].into()));
-    let chunks = Box::new(move || Box::new(chunks()) as _);
-    let source =
-        SnapshotSource { is_repair: false, term, index, last_term: term, state: None, chunks };
+    let source = snapshots::source(50, (0..4_u8).map(|number| vec![number; 200_000].into()));
     one.transport.send_snapshot(TWO, source);
     let is_sent = |event| matches!(event, Event::SnapshotSent(Some(_))).then_some(());
     one.wait("end of the snapshot", is_sent).await;
-    assert_eq!(two.recorder.snapshots.lock().unwrap()[0].1.len(), 4 * 200_004);
+    assert_eq!(two.recorder.snapshots.lock().unwrap()[0].1.len(), 4 * 200_000);
 }
 
 async fn reports(node: &Node, connected: bool, words: &str) {

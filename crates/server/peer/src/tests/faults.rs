@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::*;
 use crate::faults::{Flow, Kind, MessagePath, Probability, Rule};
-use quorate_replica::SnapshotSource;
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -195,27 +194,13 @@ async fn a_cut_breaks_what_stands_and_ends_with_its_lease() {
 }
 
 #[tokio::test]
-async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
+async fn a_lost_chunk_fails_a_snapshot_and_a_late_answer_does_not() {
     let (mut one, two) = lab_pair().await;
     let lost = one.breaks(Rule { drop: all(), ..rule(TWO, Flow::To, &[Kind::Snapshot]) }, LONG);
     let late = Duration::from_millis(10);
     two.breaks(Rule { delay: late, ..rule(ONE, Flow::To, &[Kind::SnapshotReply]) }, LONG);
     let (made, chunks) = std::sync::mpsc::channel::<Bytes>();
-    let chunks = Arc::new(Mutex::new(chunks));
-    let source = SnapshotSource {
-        term: TERM,
-        is_repair: false,
-        index: LogIndex::new(50),
-        last_term: TERM,
-        state: None,
-        chunks: Box::new(move || {
-            let chunks = Arc::clone(&chunks);
-            Box::new(std::iter::from_fn(move || {
-                chunks.lock().expect("not poisoned").recv().ok().map(Ok)
-            }))
-        }),
-    };
-    one.transport.send_snapshot(TWO, source);
+    one.transport.send_snapshot(TWO, snapshots::source(50, chunks));
     // The next chunk is read ahead, because the sender must know which one is the last.
     made.send(Bytes::from_static(b"lost")).expect("it is accepted");
     made.send(Bytes::from_static(b"kept")).expect("it is accepted");
@@ -223,13 +208,11 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
     until("loss", || one.lab().counts().get(&path).is_some_and(|c| c.dropped >= 1)).await;
     one.lab().clear(&[lost]);
     drop(made);
-    let end = one.wait("end of the snapshot", |event| match event {
-        Event::SnapshotSent(installed) => Some(installed),
-        _ => None,
-    });
-    assert_eq!(end.await, Some(LogIndex::new(50)));
+    assert_eq!(snapshots::snapshot_end(&mut one).await, None);
+    one.transport.send_snapshot(TWO, snapshots::source(50, ["lost", "kept"].map(Bytes::from)));
+    assert_eq!(snapshots::snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     let (_, content) =
         two.recorder.snapshots.lock().expect("not poisoned").pop().expect("one snapshot");
-    assert_eq!(content, b"\x04\0\0\0lost\x04\0\0\0kept");
+    assert_eq!(content, b"lostkept");
     assert!(two.lab().counts()[&MessagePath::to(ONE, Kind::SnapshotReply)].delayed > 0);
 }

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{snapshots::snapshot_end, *};
+use super::{
+    snapshots::{snapshot_end, source},
+    *,
+};
 use quorate_proto::raft::v1::{RepairRequest, repair_request::Condition};
 use quorate_replica::SnapshotSource;
 
@@ -35,15 +38,7 @@ async fn the_snapshot_of_a_repair_names_no_leader_and_is_taken_only_on_request()
     let index = LogIndex::new(50);
     for is_wanted in [false, true] {
         *two.recorder.wants_snapshot.lock().unwrap() = is_wanted;
-        let chunks = Box::new(|| Box::new([Ok(Bytes::from("rows"))].into_iter()) as _);
-        let source = SnapshotSource {
-            term: TERM,
-            index,
-            last_term: TERM,
-            is_repair: true,
-            state: None,
-            chunks,
-        };
+        let source = SnapshotSource { is_repair: true, ..source(50, [Bytes::from("rows")]) };
         one.transport.send_snapshot(TWO, source);
         assert_eq!(snapshot_end(&mut one).await, is_wanted.then_some(index));
     }

@@ -1,17 +1,13 @@
 //! The transport in a simulated network with latency, broken links and crashes, and what it
 //! reports to the node, and when. Time is turmoil's, so durations are exact.
 
-use std::{
-    cell::RefCell,
-    rc::Rc,
-    sync::atomic::{AtomicU32, Ordering},
-};
+use std::{cell::RefCell, rc::Rc};
 
 use tokio::time::sleep_until;
 
 use super::*;
 use quorate_net::{ConnectionMemory, ListenOptions, Pool, incoming};
-use quorate_replica::{Peer as Known, SnapshotSource};
+use quorate_replica::Peer as Known;
 use quorate_runtime::tcp;
 
 const PORT: u16 = 7402;
@@ -28,7 +24,6 @@ const REUNION_MAX: Duration = Duration::from_secs(3);
 struct Part {
     directory: Arc<dyn Fn() -> Directory>,
     recorder: Arc<Recorder>,
-    incoming_dir: Rc<TempDir>,
     snapshot_rate: u64,
     running: Rc<RefCell<Option<Arc<PeerTransport>>>>,
 }
@@ -36,7 +31,6 @@ struct Part {
 impl Part {
     async fn serve(self) -> turmoil::Result {
         let options = PeerOptions {
-            incoming_dir: self.incoming_dir.path().to_owned(),
             snapshot_rate: self.snapshot_rate,
             metrics: Metrics::new(),
             tls: None,
@@ -162,14 +156,13 @@ where
         let (sender, events) = mpsc::unbounded_channel();
         let recorder = Arc::new(Recorder {
             events: sender,
-            snapshots: Mutex::default(),
+            snapshots: Installed::default(),
             wants_snapshot: false.into(),
         });
         let running = Rc::new(RefCell::new(None));
         let part = Part {
             directory: Arc::new(move || directory_of(id, incarnation)),
             recorder: Arc::clone(&recorder),
-            incoming_dir: Rc::new(TempDir::new().expect("a directory")),
             snapshot_rate,
             running: Rc::clone(&running),
         };
@@ -358,48 +351,27 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
 }
 
 #[test]
-fn a_snapshot_continues_where_cuts_and_a_restart_of_the_stream_left_it() {
-    const CHUNKS: u8 = 40;
+fn a_cut_ends_a_snapshot_and_the_next_one_arrives_whole() {
     simulate(35, 2, async |mut one, two, _| {
         one.connected().await;
-        let begun = Arc::new(AtomicU32::new(0));
-        let counted = Arc::clone(&begun);
-        let chunks = move || -> quorate_replica::SnapshotChunks {
-            counted.fetch_add(1, Ordering::Relaxed);
-            Box::new((0..CHUNKS).map(|number| Ok(vec![number; 100_000].into())))
-        };
-        let (index, last_term) = (LogIndex::new(50), Term::new(6));
-        let source = SnapshotSource {
-            term: TERM,
-            is_repair: false,
-            index,
-            last_term,
-            state: None,
-            chunks: Box::new(chunks),
-        };
-        one.transport().send_snapshot(TWO, source);
-        // One megabyte per second, and there are four.
-        for _ in 0..2 {
-            pause(Duration::from_secs(1)).await;
-            turmoil::partition("node-1", "node-2");
-            pause(Duration::from_secs(8)).await;
-            turmoil::repair("node-1", "node-2");
-        }
+        let chunks = || (0..40_u8).map(|number| Bytes::from(vec![number; 100_000]));
         let sent = |event| match event {
             Event::SnapshotSent(installed) => Some(installed),
             _ => None,
         };
-        assert_eq!(one.wait("end of the snapshot", sent).await, Some(index));
+        one.transport().send_snapshot(TWO, snapshots::source(50, chunks()));
+        // One megabyte per second, and there are four.
+        pause(Duration::from_secs(1)).await;
+        turmoil::partition("node-1", "node-2");
+        assert_eq!(one.wait("end of the snapshot", sent).await, None);
+        turmoil::repair("node-1", "node-2");
+        pause(RESPONSE_TIMEOUT + REUNION_MAX).await;
+        one.transport().send_snapshot(TWO, snapshots::source(50, chunks()));
+        assert_eq!(one.wait("end of the snapshot", sent).await, Some(LogIndex::new(50)));
         let (offer, content) =
             two.recorder.snapshots.lock().expect("not poisoned").pop().expect("one snapshot");
-        assert_eq!((offer.from, offer.index), (ONE, index));
-        let whole = (0..CHUNKS)
-            .flat_map(|number| [&100_000_u32.to_le_bytes()[..], &vec![number; 100_000]].concat());
-        assert!(content.into_iter().eq(whole), "every chunk once, in order");
-        let text = one.transport().shared.options.metrics.encode();
-        let resumed = text.lines().find_map(|l| l.strip_prefix("quorate_snapshot_resumed_total "));
-        assert_ne!(resumed, Some("0"), "no cut fell into the transfer");
-        assert_eq!(begun.load(Ordering::Relaxed), 1, "it began anew");
+        assert_eq!(offer.from, ONE);
+        assert!(content.into_iter().eq(chunks().flatten()), "every chunk once, in order");
     });
 }
 

@@ -1,15 +1,7 @@
-//! Tests of snapshots: complete, interrupted, resumed and damaged.
+//! Tests of snapshots: complete, interrupted, refused and damaged.
 
-use std::{
-    fs,
-    path::Path,
-    sync::{
-        Condvar,
-        atomic::{AtomicU32, Ordering},
-    },
-};
+use std::sync::Condvar;
 
-use bytes::Bytes;
 use tokio::{io::copy_bidirectional, net, task::JoinSet};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
@@ -19,30 +11,18 @@ use quorate_proto::raft::v1::{InstallSnapshotRequest, InstallSnapshotResponse};
 use quorate_replica::SnapshotSource;
 use quorate_store::StoreError;
 
-/// An index that the recorder refuses to install.
-const REFUSED: u64 = 0;
-
-fn source(
+pub(super) fn source(
     index: u64,
-    chunks: impl Fn() -> quorate_replica::SnapshotChunks + Send + Sync + 'static,
+    chunks: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>,
 ) -> SnapshotSource {
-    let (index, last_term) = (LogIndex::new(index), Term::new(6));
-    // The recorder refuses to summarize, so each test also covers the fallback to these chunks.
-    let state = Some(Arc::new(quorate_store::MemoryStore::new()) as _);
     SnapshotSource {
         term: TERM,
         is_repair: false,
-        index,
-        last_term,
-        state,
-        chunks: Box::new(chunks),
+        index: LogIndex::new(index),
+        last_term: Term::new(6),
+        stored_bytes: 123,
+        chunks: Box::new(chunks.into_iter().map(Ok)),
     }
-}
-
-fn snapshot(index: u64, chunks: Vec<Result<Bytes, String>>) -> SnapshotSource {
-    source(index, move || {
-        Box::new(chunks.clone().into_iter().map(|chunk| chunk.map_err(StoreError::Failed)))
-    })
 }
 
 pub(super) async fn snapshot_end(node: &mut Node) -> Option<LogIndex> {
@@ -53,16 +33,6 @@ pub(super) async fn snapshot_end(node: &mut Node) -> Option<LogIndex> {
     .await
 }
 
-pub(super) fn is_empty(dir: &Path) -> bool {
-    fs::read_dir(dir).unwrap().next().is_none()
-}
-
-/// The file with these chunks, each after its length.
-pub(super) fn file_of<'a>(chunks: impl IntoIterator<Item = &'a Bytes>) -> Vec<u8> {
-    let length = |chunk: &Bytes| u32::try_from(chunk.len()).unwrap().to_le_bytes();
-    chunks.into_iter().flat_map(|chunk| [&length(chunk)[..], chunk].concat()).collect()
-}
-
 pub(super) fn counter(node: &Node, name: &str) -> u64 {
     let text = node.transport.shared.options.metrics.encode();
     let start = format!("quorate_snapshot_{name}_total ");
@@ -71,20 +41,18 @@ pub(super) fn counter(node: &Node, name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_snapshot_arrives_whole_and_leaves_no_file_behind() {
+async fn a_snapshot_arrives_whole() {
     let (mut one, two) = pair().await;
     let chunks = [vec![1; 700_000], vec![2; 3], vec![3; 100_000]].map(Bytes::from);
-    let file = file_of(&chunks);
-    one.transport.send_snapshot(TWO, snapshot(50, chunks.map(Ok).into()));
+    let file = chunks.concat();
+    one.transport.send_snapshot(TWO, source(50, chunks));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     let (offer, content) = two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot");
     assert_eq!((offer.from, offer.term, offer.last_term), (ONE, TERM, Term::new(6)));
-    assert!(content == file, "the chunks are in the file, each behind its length");
-    until("removal", || is_empty(two.incoming_dir.path())).await;
+    assert!(content == file && offer.stored_bytes == 123);
     for (node, name, value) in [
         (&one, "sent_chunks", 3),
         (&one, "sent_bytes", 800_003),
-        (&one, "resumed", 0),
         (&two, "received_chunks", 3),
         (&two, "received_bytes", 800_003),
     ] {
@@ -95,10 +63,11 @@ async fn a_snapshot_arrives_whole_and_leaves_no_file_behind() {
 #[tokio::test]
 async fn a_snapshot_that_fails_at_either_end_is_reported() {
     let (mut one, two) = pair().await;
-    let chunks = vec![Ok("a".into()), Err("a block is damaged".to_owned()), Ok("b".into())];
-    one.transport.send_snapshot(TWO, snapshot(50, chunks));
+    let damage = StoreError::Failed("a block is damaged".to_owned());
+    let chunks = Box::new([Ok("a".into()), Err(damage), Ok("b".into())].into_iter());
+    one.transport.send_snapshot(TWO, SnapshotSource { chunks, ..source(50, []) });
     assert_eq!(snapshot_end(&mut one).await, None);
-    one.transport.send_snapshot(TWO, snapshot(REFUSED, vec![Ok("refused".into())]));
+    one.transport.send_snapshot(TWO, source(REFUSED.value(), ["refused".into()]));
     assert_eq!(snapshot_end(&mut one).await, None);
     assert!(two.recorder.snapshots.lock().unwrap().is_empty());
 }
@@ -106,11 +75,10 @@ async fn a_snapshot_that_fails_at_either_end_is_reported() {
 #[tokio::test]
 async fn a_panic_while_installing_is_reported_and_the_next_snapshot_is_taken() {
     let (mut one, two) = pair().await;
-    let source = snapshot(UNINSTALLABLE.value(), vec![Ok("a".into())]);
-    one.transport.send_snapshot(TWO, source);
+    one.transport.send_snapshot(TWO, source(UNINSTALLABLE.value(), ["a".into()]));
     assert_eq!(snapshot_end(&mut one).await, None);
-    until("removal", || is_empty(two.incoming_dir.path())).await;
-    one.transport.send_snapshot(TWO, snapshot(67, vec![Ok("b".into())]));
+    assert!(!two.transport.shared.incoming.is_busy());
+    one.transport.send_snapshot(TWO, source(67, ["b".into()]));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(67)));
 }
 
@@ -133,25 +101,20 @@ const CHUNKS: usize = 40;
 /// The chunk at which the gate is.
 const GATE: usize = 20;
 
-/// A snapshot with a gate in the middle, and how often reading its chunks started.
-fn gated() -> (SnapshotSource, Arc<Gate>, Arc<AtomicU32>, Vec<u8>) {
+/// A snapshot with a gate in the middle, and its bytes.
+fn gated() -> (SnapshotSource, Arc<Gate>, Vec<u8>) {
     let chunks: Vec<Bytes> =
         (0..CHUNKS).map(|n| vec![u8::try_from(n).unwrap(); 100_000].into()).collect();
-    let file = file_of(&chunks);
-    let (gate, begun) = (Arc::new(Gate::default()), Arc::new(AtomicU32::new(0)));
-    let (gate_of_chunks, begun_of_chunks) = (Arc::clone(&gate), Arc::clone(&begun));
-    let source = source(50, move || {
-        begun_of_chunks.fetch_add(1, Ordering::Relaxed);
-        let gate = Arc::clone(&gate_of_chunks);
-        let chunks = chunks.clone().into_iter().enumerate();
-        Box::new(chunks.map(move |(number, chunk)| {
-            if number == GATE {
-                gate.pass();
-            }
-            Ok(chunk)
-        }))
+    let content = chunks.concat();
+    let gate = Arc::new(Gate::default());
+    let passed = Arc::clone(&gate);
+    let chunks = chunks.into_iter().enumerate().map(move |(number, chunk)| {
+        if number == GATE {
+            passed.pass();
+        }
+        chunk
     });
-    (source, gate, begun, file)
+    (source(50, chunks), gate, content)
 }
 
 /// Forwards connections, and can break all of them.
@@ -200,59 +163,50 @@ async fn proxied_pair() -> (Node, Node, Proxy) {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_is_gone_on_with_where_the_receiver_stands() {
+async fn a_stream_that_breaks_leaves_nothing_and_the_next_one_starts_again() {
     let (mut one, two, proxy) = proxied_pair().await;
-    let (source, gate, begun, file) = gated();
-    one.transport.send_snapshot(TWO, source);
-    for round in 1..=3 {
-        // The last chunk before the gate is held back, because it might be the last of all.
-        until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
-        proxy.cut.send_replace(round);
-        until("another stream", || counter(&one, "resumed") >= u64::from(round)).await;
-    }
+    let (broken, gate, content) = gated();
+    one.transport.send_snapshot(TWO, broken);
+    // The last chunk before the gate is held back, because it might be the last of all.
+    until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
+    proxy.cut.send_replace(1);
+    assert_eq!(snapshot_end(&mut one).await, None);
     gate.open();
+    until("the end at the receiver", || !two.transport.shared.incoming.is_busy()).await;
+    let (next, gate, _) = gated();
+    gate.open();
+    one.transport.send_snapshot(TWO, next);
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
-    assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == file);
-    assert_eq!(begun.load(Ordering::Relaxed), 1, "one view, read once");
-    assert_eq!(counter(&two, "received_chunks"), CHUNKS as u64, "no chunk was kept twice");
-    until("removal", || is_empty(two.incoming_dir.path())).await;
+    assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == content);
 }
 
+/// The core keeps the log after a snapshot until its end is reported.
 #[tokio::test]
-async fn a_receiver_that_was_restarted_gets_the_same_view_from_its_start() {
-    let (mut one, mut two, proxy) = proxied_pair().await;
-    let (source, gate, begun, file) = gated();
-    one.transport.send_snapshot(TWO, source);
-    until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
-    let (dir, address) = (two.incoming_dir.path().to_owned(), two.address);
-    assert!(!is_empty(&dir), "chunks are kept");
-    two.kill();
-    let addresses = [one.address, proxy.address];
-    let mut again = None;
-    until("free port", || {
-        again = TcpListener::bind(address).ok();
-        again.is_some()
-    })
-    .await;
-    let two = Node::start(directory(TWO, 1, &addresses), again.unwrap());
-    gate.open();
-    assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
-    assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == file);
-    assert_eq!(begun.load(Ordering::Relaxed), 2);
+async fn a_snapshot_stays_in_flight_while_its_receiver_copies_a_state() {
+    let (mut one, mut two) = pair().await;
+    one.transport.send_snapshot(TWO, source(TOO_LARGE.value(), ["rows".into()]));
+    let gives_up = |event| match event {
+        Event::GivesUpState(offer) => Some(offer),
+        _ => None,
+    };
+    two.wait("offer", gives_up).await;
+    let offer = two.wait("repeated offer", gives_up).await;
+    two.recorder.snapshots.lock().unwrap().push((offer, Vec::new()));
+    assert_eq!(snapshot_end(&mut one).await, Some(TOO_LARGE));
 }
 
 #[tokio::test]
 async fn one_snapshot_at_a_time_goes_to_a_peer_and_its_end_is_reported() {
     let (mut one, two) = pair().await;
-    let (source, gate, _, file) = gated();
-    one.transport.send_snapshot(TWO, source);
-    one.transport.send_snapshot(TWO, snapshot(60, vec![Ok("later".into())]));
+    let (first, gate, file) = gated();
+    one.transport.send_snapshot(TWO, first);
+    one.transport.send_snapshot(TWO, source(60, ["later".into()]));
     gate.open();
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     let taken: Vec<_> = std::mem::take(&mut *two.recorder.snapshots.lock().unwrap());
     assert!(taken.len() == 1 && taken[0].1 == file);
     // Then the next one may start.
-    one.transport.send_snapshot(TWO, snapshot(60, vec![Ok("later".into())]));
+    one.transport.send_snapshot(TWO, source(60, ["later".into()]));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(60)));
 }
 
@@ -264,8 +218,8 @@ async fn a_limited_rate_changes_nothing_about_what_arrives() {
     let two = Node::start(directory(TWO, 1, &addresses), second);
     one.connected(TWO).await;
     let chunks: Vec<Bytes> = (0..9).map(|n| vec![n; 256 << 10].into()).collect();
-    let file = file_of(&chunks);
-    one.transport.send_snapshot(TWO, snapshot(50, chunks.into_iter().map(Ok).collect()));
+    let file = chunks.concat();
+    one.transport.send_snapshot(TWO, source(50, chunks));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == file);
 }
@@ -275,7 +229,6 @@ fn head() -> InstallSnapshotRequest {
         identity: Some(identity_of_two()),
         leader_id: 2,
         last_included_index: 5,
-        snapshot_id: 77,
         ..Default::default()
     }
 }
@@ -290,59 +243,48 @@ fn chunk(sequence: u64) -> InstallSnapshotRequest {
     }
 }
 
-/// The responses of node one to node two; the last response or the error is at the end.
+/// The last response of node one to node two, or the error.
 async fn offer(
     one: &Node,
     messages: Vec<InstallSnapshotRequest>,
-) -> (u64, Result<InstallSnapshotResponse, Status>) {
+) -> Result<InstallSnapshotResponse, Status> {
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
     let responses = client.install_snapshot(tokio_stream::iter(messages)).await.unwrap();
     let responses: Vec<_> =
         timeout(DEADLINE, responses.into_inner().collect()).await.expect("an end");
-    let wanted = responses.iter().flatten().find(|response| !response.done);
-    let wanted = wanted.map_or(0, |response| response.next_sequence);
-    (wanted, responses.into_iter().next_back().expect("an answer"))
+    responses.into_iter().next_back().expect("an answer")
 }
 
 #[tokio::test]
-async fn a_damaged_or_missing_chunk_is_asked_for_again() {
+async fn a_damaged_or_missing_chunk_ends_the_transfer() {
     let (one, _two) = pair().await;
     let damaged = InstallSnapshotRequest { data: "chunc".into(), ..chunk(1) };
     let cases = [
-        (vec![head(), chunk(0), damaged, chunk(2)], 0, Code::DataLoss, "damaged"),
-        (vec![head(), chunk(2)], 1, Code::DataLoss, "received chunk 2 instead of chunk 1"),
-        (vec![head(), chunk(1)], 1, Code::Aborted, "ended before chunk"),
+        (vec![head(), chunk(0), damaged, chunk(2)], Code::DataLoss, "damaged"),
+        (vec![head(), chunk(1)], Code::DataLoss, "received chunk 1 instead of chunk 0"),
+        (vec![head(), chunk(0)], Code::Aborted, "ended before its last chunk"),
     ];
-    for (messages, expected, code, words) in cases {
-        let (wanted, end) = offer(&one, messages).await;
-        let status = end.expect_err("it is not whole");
-        assert_eq!((wanted, status.code()), (expected, code), "{words}");
-        assert!(status.message().contains(words), "{status}");
+    for (messages, code, words) in cases {
+        let status = offer(&one, messages).await.expect_err("it is not whole");
+        assert!(status.code() == code && status.message().contains(words), "{status}");
     }
     assert!(one.recorder.snapshots.lock().unwrap().is_empty());
-    let (wanted, end) = offer(&one, vec![head(), chunk(2)]).await;
-    assert!(wanted == 2 && end.expect("an answer").installed);
+    let end = offer(&one, vec![head(), chunk(0), chunk(1), chunk(2)]).await;
+    assert!(end.expect("an answer").installed);
     let (offer, content) = one.recorder.snapshots.lock().unwrap().pop().expect("one snapshot");
     assert_eq!(offer.index, LogIndex::new(5));
-    assert_eq!(content, file_of(&[const { Bytes::from_static(b"chunk") }; 3]));
+    assert_eq!(content, b"chunkchunkchunk");
 }
 
 #[tokio::test]
-async fn another_view_starts_anew_and_a_stranger_is_refused() {
+async fn the_snapshot_of_a_stranger_is_refused() {
     let (one, _two) = pair().await;
-    let (_, end) = offer(&one, vec![head(), chunk(0)]).await;
-    assert_eq!(end.expect_err("it breaks off").code(), Code::Aborted);
-    let other = InstallSnapshotRequest { snapshot_id: 78, ..head() };
-    let (wanted, end) = offer(&one, vec![other, chunk(0), chunk(1), chunk(2)]).await;
-    assert!(wanted == 0 && end.expect("an answer").installed);
     for (stranger, words) in [
         (InstallSnapshotRequest { identity: None, ..head() }, "identity"),
         (InstallSnapshotRequest { leader_id: 3, ..head() }, "on behalf of node 3"),
     ] {
-        let (_, end) = offer(&one, vec![stranger, chunk(0)]).await;
-        let response = end.expect("an answer");
+        let response = offer(&one, vec![stranger, chunk(0)]).await.expect("an answer");
         assert!(!response.installed && response.reason.contains(words), "{response:?}");
         assert_eq!(response.term, TERM.value());
     }
-    until("removal", || is_empty(one.incoming_dir.path())).await;
 }

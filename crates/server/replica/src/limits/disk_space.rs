@@ -270,10 +270,6 @@ pub(crate) struct SpaceStatus {
     is_waiting: AtomicBool,
     /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
     pub(crate) snapshot_needs: AtomicU64,
-    /// The largest state that a successor on an empty disk of this size could receive, in bytes.
-    pub(crate) replaceable: AtomicU64,
-    /// Whether the file system can free a part of a file.
-    pub(crate) releases_blocks: AtomicBool,
 }
 
 impl SpaceStatus {

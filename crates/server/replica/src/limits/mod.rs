@@ -5,4 +5,3 @@ pub mod disk_space;
 pub mod event_space;
 pub(crate) mod full_namespaces;
 pub(crate) mod lag;
-pub(crate) mod snapshot_space;

@@ -206,13 +206,11 @@ impl Episode {
     }
 
     /// Rows of an earlier index are useless after any snapshot.
-    pub(super) fn on_installed(&mut self, is_whole: bool, jobs: &mut RepairJobs) {
+    pub(super) fn on_installed(&mut self, jobs: &mut RepairJobs) {
         self.is_stuck = false;
         self.is_too_old = false;
-        if is_whole {
-            self.kind = "snapshot";
-            self.verification = Verification::Done;
-        }
+        self.kind = "snapshot";
+        self.verification = Verification::Done;
         if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
             self.resume(Resume::default(), jobs);
         }

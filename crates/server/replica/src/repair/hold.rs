@@ -95,16 +95,16 @@ impl Hold {
         RepairEvent::Resumed { is_stuck: self.is_stuck }
     }
 
-    /// A snapshot will change the store, or replace it.
+    /// A snapshot will replace the store.
     pub fn before_install(&self) {
         self.bases.close();
     }
 
     /// A snapshot was installed in this store.
-    pub fn installed(&mut self, store: Arc<dyn Store>, is_whole: bool) -> [RepairEvent; 2] {
+    pub fn installed(&mut self, store: Arc<dyn Store>) -> [RepairEvent; 2] {
         self.is_stuck = false;
         self.needs_reload = false;
         self.bases.open(store);
-        [RepairEvent::Installed { is_whole }, self.bases.report()]
+        [RepairEvent::Installed, self.bases.report()]
     }
 }

@@ -79,11 +79,8 @@ pub enum RepairEvent {
         /// Whether the applier has met damage again.
         is_stuck: bool,
     },
-    /// A snapshot was installed.
-    Installed {
-        /// Whether it has replaced the store, and so all damage.
-        is_whole: bool,
-    },
+    /// A snapshot has replaced the store, and so all damage.
+    Installed,
     /// The indexes of the bases may have changed.
     Bases {
         /// The bases that survive a restart, ascending: at most two.

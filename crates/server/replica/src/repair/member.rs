@@ -210,7 +210,7 @@ impl Repair {
                     episode.on_resumed(context, is_stuck, is_lost);
                 }
             }
-            RepairEvent::Installed { is_whole } => self.on_installed(is_whole, jobs),
+            RepairEvent::Installed => self.on_installed(jobs),
             RepairEvent::Bases { retained, candidates, ends_job } => {
                 self.retention.is_busy &= !ends_job;
                 self.retention.on_bases(retained, candidates);
@@ -244,16 +244,14 @@ impl Repair {
         }
     }
 
-    fn on_installed(&mut self, is_whole: bool, jobs: &mut RepairJobs) {
+    fn on_installed(&mut self, jobs: &mut RepairJobs) {
         self.replacements += 1;
         self.patch = None;
-        if is_whole {
-            self.is_outvoted = false;
-            self.majority = BTreeSet::new();
-        }
+        self.is_outvoted = false;
+        self.majority = BTreeSet::new();
         jobs.work.push(WorkerJob::DropReplays);
         if let Some(episode) = &mut self.episode {
-            episode.on_installed(is_whole, jobs);
+            episode.on_installed(jobs);
         }
     }
 

@@ -36,7 +36,7 @@ impl Replica {
         self.repair.status().wants_snapshot
     }
 
-    /// Whether no snapshot can be made of the state, and no incremental one applied to it.
+    /// Whether no snapshot can be made of the state.
     pub const fn is_state_damaged(&self) -> bool {
         self.repair.status().is_damaged
     }

@@ -17,6 +17,9 @@ const APPEND_HEADER_BYTES: usize = 128;
 const SECTOR_BYTES: usize = 512;
 /// The estimated overhead of an entry from before the start, whose append is unknown.
 const RESTORED_OVERHEAD_BYTES: usize = 64;
+/// The log after a snapshot may exceed the headroom by this many bytes, which is most of its margin.
+/// On a nearly full disk there is no headroom, and each snapshot would be followed by another.
+const SNAPSHOT_MARGIN_BYTES: i64 = 240 << 20;
 
 /// The sizes of the log on disk, and its limits.
 #[derive(Debug)]
@@ -30,12 +33,21 @@ pub(super) struct StoredLog {
     after_snapshot: u64,
     /// The most bytes that the disk has space for.
     capacity: u64,
+    /// The same for the log after a snapshot.
+    snapshot_capacity: u64,
 }
 
 impl StoredLog {
     pub(super) fn new(limit: u64, restored: &Restored) -> Self {
         let runs = restored.stored.sizes.iter().copied().collect();
-        let mut log = Self { limit, runs, bytes: 0, after_snapshot: 0, capacity: u64::MAX };
+        let mut log = Self {
+            limit,
+            runs,
+            bytes: 0,
+            after_snapshot: 0,
+            capacity: u64::MAX,
+            snapshot_capacity: u64::MAX,
+        };
         for entry in &restored.entries {
             log.add(entry.index, entry.payload.len() + RESTORED_OVERHEAD_BYTES);
         }
@@ -81,7 +93,10 @@ impl StoredLog {
     ) -> LogIndex {
         let StoredRange { origin, evicted } = stored;
         if let Some(headroom) = headroom {
-            self.capacity = self.between(origin, evicted).saturating_add_signed(headroom);
+            let held = self.between(origin, evicted);
+            self.capacity = held.saturating_add_signed(headroom);
+            self.snapshot_capacity =
+                held.saturating_add_signed(headroom.saturating_add(SNAPSHOT_MARGIN_BYTES));
         }
         let mut cut = evicted;
         let mut is_catching_up = false;
@@ -98,8 +113,10 @@ impl StoredLog {
                     u64::MAX
                 }
             };
+            let follows_snapshot = need != Need::Absent && self.after_snapshot > 0;
+            let capacity = if follows_snapshot { self.snapshot_capacity } else { self.capacity };
             // A member cannot use an incomplete range, so nothing is kept for it.
-            if bytes < limit.min(self.capacity) {
+            if bytes < limit.min(capacity) {
                 cut = cut.min(after);
                 is_catching_up |= need != Need::Absent;
             }
@@ -168,9 +185,20 @@ mod tests {
 
     #[test]
     fn the_log_is_released_before_the_disk_is_short() {
-        assert_eq!(cut(&mut log(), 200, Need::Snapshot, Some(-6 << 20)), 200);
+        let headroom = |mib: i64| Some((mib << 20) - SNAPSHOT_MARGIN_BYTES);
+        assert_eq!(cut(&mut log(), 200, Need::Snapshot, headroom(-6)), 200);
         let mut log = log();
-        assert_eq!(cut(&mut log, 200, Need::Snapshot, Some(20 << 20)), 5);
+        assert_eq!(cut(&mut log, 200, Need::Snapshot, headroom(20)), 5);
         assert_eq!(cut(&mut log, 230, Need::Snapshot, None), 230, "between two measurements too");
+    }
+
+    #[test]
+    fn a_disk_without_headroom_holds_only_the_log_after_a_snapshot() {
+        let headroom = Some(-100 << 20);
+        assert_eq!(cut(&mut log(), 14, Need::Absent, headroom), 14);
+        assert_eq!(cut(&mut log(), 14, Need::CatchingUp, headroom), 14);
+        let mut log = log();
+        assert_eq!(cut(&mut log, 14, Need::Snapshot, headroom), 5);
+        assert_eq!(cut(&mut log, 20, Need::CatchingUp, headroom), 5);
     }
 }

@@ -48,7 +48,7 @@ use quorate_raft::{Append, Config, HardMark, LogMark, LogStart, Restored};
 use quorate_runtime::Clock;
 use quorate_state_machine::{Head, Machine, MachineConfig};
 use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
-use quorate_types::NodeId;
+use quorate_types::{Instant, NodeId};
 
 /// The parts and settings of a node.
 #[derive(Debug)]
@@ -102,11 +102,16 @@ impl Running {
         &self.handle
     }
 
-    /// Waits for a fatal error of the node; never returns without one.
+    /// Waits for a fatal error of the node, or for [`Error::GivesUpState`]; never returns without one.
     pub async fn failed(&mut self) -> Error {
-        match self.fatal.wait_for(Option::is_some).await {
-            Ok(message) => Error::Fatal(message.clone().unwrap_or_default()),
-            Err(_) => core::future::pending().await,
+        let mut gives_up = self.handle.shared.gives_up_state.subscribe();
+        tokio::select! {
+            biased;
+            Ok(message) = self.fatal.wait_for(Option::is_some) => {
+                Error::Fatal(message.clone().unwrap_or_default())
+            }
+            Ok(_) = gives_up.wait_for(|gives_up| *gives_up) => Error::GivesUpState,
+            else => unreachable!("the handle keeps both senders"),
         }
     }
 
@@ -214,12 +219,11 @@ fn share(
         clock: Clock::start(),
         boot,
         store: ArcSwap::from_pointee(Arc::clone(machine.store())),
-        merging: Default::default(),
-        wants_full_snapshot: AtomicBool::new(false),
         is_far_behind: AtomicBool::new(false),
         apply_failure: Default::default(),
         holds_log: AtomicBool::new(false),
-        snapshot_space: Mutex::default(),
+        snapshot_refused_at: Mutex::new(Instant::ZERO),
+        gives_up_state: watch::Sender::new(false),
         driver: Inputs::default(),
         applier,
         sequence: AtomicU64::new(first_sequence(boot)),
@@ -243,7 +247,7 @@ fn share(
         settings_problem: Default::default(),
         monitor_report: Default::default(),
         confirmations: Confirmations::default(),
-        installing: tokio::sync::Mutex::default(),
+        installing: Arc::default(),
         status: Mutex::default(),
         status_changes: watch::Sender::new(NodeStatus::default()),
         outage: watch::Sender::new(None),

@@ -2,7 +2,7 @@
 //! this node and publishes the changes. At an entry that cannot be applied it stops applying, but still
 //! sends and installs snapshots. At damaged rows it waits for their repair, and continues there.
 
-use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Receiver};
+use std::sync::{Arc, mpsc::Receiver};
 
 use tokio::sync::oneshot;
 
@@ -13,15 +13,15 @@ use crate::{
     replica::{Event, Loaded},
     threads::{
         complete::{Callers, ENTRIES_PER_BATCH, Learned, complete, feed_head, learn, load},
-        shared::{ApplierJob, NewState, NodeShared, Prepared},
+        shared::{ApplierJob, NodeShared, Prepared},
     },
 };
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_state_machine::{
-    ApplyError, ApplyFailure, Head, Machine, MachineConfig, SnapshotError, View, is_outline,
+    ApplyError, ApplyFailure, Head, Machine, MachineConfig, SnapshotWriter, View, is_outline,
 };
-use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
+use quorate_storage::{LOST_MEMBER, LoadedState, Step, reached, with_advice};
 use quorate_store::StoreError;
 use quorate_types::Instant;
 
@@ -250,33 +250,24 @@ impl Applier {
         prepared: Prepared,
         reply: oneshot::Sender<Result<(), String>>,
     ) -> Result<(), StoreError> {
-        let is_needed = self.shared.needs_snapshot(prepared.from, prepared.head.index);
+        let is_needed = self.shared.needs_snapshot(prepared.from, prepared.state.head.index);
         if is_needed != Ok(true) {
-            // The snapshot is no longer needed, and the sender does not have to know. Its file is
-            // deleted before the next snapshot creates one of the same name.
+            // The snapshot is no longer needed, and the sender does not have to know.
             drop(prepared);
             let _ = reply.send(is_needed.map(drop));
             return Ok(());
         }
-        let head = prepared.head;
-        let incremental = matches!(prepared.state, NewState::Changes(..));
-        if let NewState::Changes(delta, _) = &prepared.state
-            && delta.base() != self.machine.head().index
-        {
-            let _ = reply.send(Err(SnapshotError::BaseChanged.to_string()));
-            return Ok(());
-        }
         self.hold.before_install();
-        self.switch(prepared.state, &head)?;
-        let events = self.hold.installed(Arc::clone(self.machine.store()), !incremental);
+        let head = self.switch(prepared.state)?;
+        drop(prepared.turn);
+        let events = self.hold.installed(Arc::clone(self.machine.store()));
         self.notify(events);
         reached(Step::Opened);
         self.shared.apply_failure.store(None);
-        self.shared.wants_full_snapshot.store(false, Relaxed);
-        self.shared.metrics.record_snapshot_installed(incremental);
+        self.shared.metrics.record_snapshot_installed();
         self.shared.reached_level(self.machine.feature_level());
         self.shared.set_restore_holds(self.machine.restore_holds());
-        tracing::info!(index = head.index.value(), incremental, "installed a snapshot");
+        tracing::info!(index = head.index.value(), "installed a snapshot");
         let view = View::new(self.machine.store().snapshot());
         let waiting = view.waiting_calls(self.shared.directory.node_id, self.shared.boot);
         let waiting = self.unless_damaged(waiting)?.unwrap_or_default();
@@ -304,31 +295,15 @@ impl Applier {
     }
 
     /// Replaces the state on disk, for readers and for the machine.
-    fn switch(&mut self, state: NewState, head: &Head) -> Result<(), StoreError> {
+    fn switch(&mut self, state: LoadedState) -> Result<Head, StoreError> {
+        let LoadedState { head, store, pending } = state;
         let shared = &self.shared;
-        let failed = |error: quorate_storage::Error| StoreError::Failed(error.to_string());
-        let store = match state {
-            NewState::Whole(store, pending) => {
-                shared.data.switch_state(pending).map_err(failed)?;
-                shared.store.store(Arc::new(Arc::clone(&store)));
-                shared.set_damage_alarm(None);
-                shared.feed.installed(feed_head(head));
-                store
-            }
-            NewState::Changes(delta, file) => {
-                let merging = || shared.merging.write().unwrap_or_else(PoisonError::into_inner);
-                let switched = || {
-                    *merging() = Some(delta.clone());
-                    shared.feed.installed(feed_head(head));
-                };
-                let store = Arc::clone(self.machine.store());
-                shared.data.install_delta(&*store, (&delta, &file), switched).map_err(failed)?;
-                *merging() = None;
-                store
-            }
-        };
+        shared.data.switch_state(pending).map_err(|error| StoreError::Failed(error.to_string()))?;
+        shared.store.store(Arc::new(Arc::clone(&store)));
+        shared.set_damage_alarm(None);
+        shared.feed.installed(feed_head(&head));
         self.machine = Machine::open(store, self.config.clone())?;
-        Ok(())
+        Ok(head)
     }
 
     fn send_snapshot(&self, send: SendSnapshot, is_repair: bool) {
@@ -336,17 +311,15 @@ impl Applier {
             // The transfer would fail at the damage. The member asks again after the repair.
             return self.shared.send(Event::SnapshotSent { peer: send.to, installed: None });
         }
-        let reader = self.machine.store().snapshot();
+        let store = self.machine.store();
         let head = self.machine.head();
         let source = SnapshotSource {
             term: send.term,
             index: head.index,
             last_term: head.term,
             is_repair,
-            state: (!is_repair).then(|| Arc::clone(&reader)),
-            chunks: Box::new(move || {
-                Box::new(quorate_state_machine::SnapshotWriter::new(Arc::clone(&reader)))
-            }),
+            stored_bytes: store.stored_bytes(),
+            chunks: Box::new(SnapshotWriter::new(store.snapshot())),
         };
         tracing::debug!(peer = send.to.value(), index = head.index.value(), "sending a snapshot");
         self.transport.send_snapshot(send.to, source);

@@ -13,12 +13,11 @@ use crate::{
     limits::{
         disk_space::{Shortage, SpaceGuard},
         event_space::{EventLimit, RESPONDING_TTL},
-        snapshot_space::Installation,
     },
     replica::Event,
     threads::{shared::NodeShared, storage_monitor::StorageMonitor},
 };
-use quorate_storage::{LogReader, disk_bytes, free_bytes};
+use quorate_storage::{LogReader, free_bytes};
 use quorate_types::{Duration, lock};
 
 /// The interval between checks.
@@ -37,11 +36,12 @@ const CHECKS_PER_HISTORY: u64 = 5;
 /// The space that is kept for one more segment of the log, in bytes.
 const LOG_RESERVE_BYTES: u64 = 16 << 20;
 
+/// A node waits for space for a snapshot if it has refused one within this time.
+const SNAPSHOT_REFUSAL_TTL: Duration = Duration::from_secs(30);
+
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>) {
     let mut storage = StorageMonitor::new(shared, log);
-    let releases_blocks = shared.data.can_release_blocks();
-    shared.space.releases_blocks.store(releases_blocks, Relaxed);
     let mut limited_at = None;
     let mut guard = SpaceGuard::new(shared.directory.node_id, 0);
     let mut needs = 0;
@@ -85,10 +85,6 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
                     // filled.
                     let _ = shared.data.reserve_for_log(LOG_RESERVE_BYTES);
                 }
-                let disk = disk_bytes(shared.data.path()).unwrap_or(0);
-                let largest =
-                    Installation::of_new_member(releases_blocks).largest(disk, guard.needed);
-                shared.space.replaceable.store(largest, Relaxed);
                 needs = report_catch_up(shared, free, needs);
             }
             Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
@@ -102,9 +98,10 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
 
 /// Returns the free space that the node waits for, and logs a change.
 fn report_catch_up(shared: &NodeShared, free: u64, before: u64) -> u64 {
-    let space = lock(&shared.snapshot_space);
-    shared.space.snapshot_needs.store(space.needed(shared.clock.now()), Relaxed);
-    drop(space);
+    let refused_at = *lock(&shared.snapshot_refused_at);
+    if shared.clock.now().since(refused_at) > SNAPSHOT_REFUSAL_TTL {
+        shared.space.snapshot_needs.store(0, Relaxed);
+    }
     let needed = shared.space.catch_up_needs();
     shared.metrics.set_catch_up_needs(needed);
     if needed != before && needed > 0 {

@@ -479,7 +479,12 @@ fn purge_state(shared: &NodeShared, job: PurgeJob) {
             return Ok(false);
         }
         let is_done = shared.store.load_full().purge(number).map_err(with_advice)?;
-        Ok(is_done && !shared.data.has_incoming()?)
+        if !is_done || shared.installing.try_lock().is_err() {
+            return Ok(false);
+        }
+        // The files of earlier snapshots must be durably gone.
+        shared.data.sync_state_directory()?;
+        Ok(true)
     };
     match step() {
         Ok(is_done) => shared.send(Event::StatePurged { is_done }),

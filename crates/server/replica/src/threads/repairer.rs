@@ -46,7 +46,7 @@ impl NodeShared {
         }
     }
 
-    /// Whether no snapshot can be made of the state, and no incremental one applied to it.
+    /// Whether no snapshot can be made of the state.
     pub(crate) fn is_state_damaged(&self) -> bool {
         self.repair.borrow().is_damaged || !self.store.load().damage().is_empty()
     }

@@ -1,24 +1,19 @@
 //! State that the threads of a node and its handles share.
 
 use core::fmt;
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
-        mpsc::Sender,
-    },
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
+    mpsc::Sender,
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning,
     calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
-    limits::{
-        disk_space::SpaceStatus, full_namespaces::FullNamespaces, snapshot_space::SnapshotSpace,
-    },
+    limits::{disk_space::SpaceStatus, full_namespaces::FullNamespaces},
     outages::OutageNotice,
     repair::{HoldJob, RepairStatus},
     replica::{Event, Outage},
@@ -28,8 +23,8 @@ use quorate_metrics::Metrics;
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Problem, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_runtime::Clock;
-use quorate_state_machine::{ApplyFailure, Delta, Head, View};
-use quorate_storage::{DataDir, LogReader, PendingState};
+use quorate_state_machine::{ApplyFailure, View};
+use quorate_storage::{DataDir, LoadedState, LogReader};
 use quorate_store::Store;
 use quorate_types::{Instant, LogIndex, LogTime, NodeId, Term, lock};
 
@@ -77,7 +72,7 @@ pub(crate) enum ApplierJob {
     Install(Box<Prepared>, oneshot::Sender<Result<(), String>>),
     /// Sends a snapshot of the state.
     Send(SendSnapshot),
-    /// Sends a full one that a member has asked for.
+    /// Sends one that a member has asked for.
     SendForRepair(SendSnapshot),
     /// Stops or continues for a repair.
     Hold(HoldJob),
@@ -90,17 +85,9 @@ pub(crate) enum ApplierJob {
 pub(crate) struct Prepared {
     pub(crate) from: NodeId,
     pub(crate) term: Term,
-    pub(crate) head: Head,
-    pub(crate) state: NewState,
-}
-
-/// The content of a snapshot.
-#[derive(Debug)]
-pub(crate) enum NewState {
-    /// A new, durable store.
-    Whole(Arc<dyn Store>, PendingState),
-    /// Changes of the store in use, and their file.
-    Changes(Delta, PathBuf),
+    pub(crate) state: LoadedState,
+    /// The lock on [`NodeShared::installing`]. It is the last field, so it outlives an unused file.
+    pub(crate) turn: OwnedMutexGuard<()>,
 }
 
 /// The memory of the index and its limit, in bytes.
@@ -147,12 +134,8 @@ pub(crate) struct NodeShared {
     pub(crate) sync_began_ns: AtomicU64,
     /// The duration of the last sync of the log.
     pub(crate) last_sync_ns: AtomicU64,
-    /// The state's store. Its rows must be read through [`NodeShared::view`].
+    /// The state's store.
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
-    /// The incremental snapshot that is being merged into the store.
-    pub(crate) merging: RwLock<Option<Delta>>,
-    /// Set from the failure of an incremental snapshot until the next installation.
-    pub(crate) wants_full_snapshot: AtomicBool,
     /// Whether this follower redirects writers to other nodes until it has caught up.
     pub(crate) is_far_behind: AtomicBool,
     /// The entry at which the applier has stopped.
@@ -163,7 +146,10 @@ pub(crate) struct NodeShared {
     pub(crate) first_purged: AtomicU64,
     /// Changes with each step of a purge that may wait for old views of the state.
     pub(crate) wipe_steps: watch::Sender<()>,
-    pub(crate) snapshot_space: Mutex<SnapshotSpace>,
+    /// When the last snapshot was refused for lack of space.
+    pub(crate) snapshot_refused_at: Mutex<Instant>,
+    /// Set when the node must be stopped, so that its state is deleted.
+    pub(crate) gives_up_state: watch::Sender<bool>,
     pub(crate) driver: Inputs<DriverInput>,
     pub(crate) applier: Sender<ApplierJob>,
     pub(crate) sequence: AtomicU64,
@@ -192,8 +178,8 @@ pub(crate) struct NodeShared {
     pub(crate) settings_problem: ArcSwapOption<String>,
     pub(crate) monitor_report: ArcSwap<MonitorReport>,
     pub(crate) confirmations: Confirmations,
-    /// Held while a received snapshot becomes the state.
-    pub(crate) installing: tokio::sync::Mutex<()>,
+    /// Held while a snapshot is loaded and becomes the state.
+    pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     pub(crate) status: Mutex<Status>,
     pub(crate) status_changes: watch::Sender<NodeStatus>,
     pub(crate) outage: watch::Sender<OutageNotice>,
@@ -271,13 +257,7 @@ impl NodeShared {
 
     /// The current state of this node.
     pub(crate) fn view(&self) -> View {
-        // The lock is held, so that no merge begins or ends between the two reads.
-        let merging = self.merging.read().unwrap_or_else(PoisonError::into_inner);
-        let rows = self.store.load().snapshot();
-        View::new(match &*merging {
-            Some(delta) => delta.over(rows),
-            None => rows,
-        })
+        View::new(self.store.load().snapshot())
     }
 
     /// The leader that this node knows.
@@ -390,7 +370,7 @@ impl NodeShared {
             draining: self.draining.load(Ordering::Relaxed),
             disk_free_bytes: self.space.free(),
             state_bytes: self.store.load().state_bytes(),
-            replaceable_state_bytes: self.space.replaceable.load(Ordering::Relaxed),
+            replaceable_state_bytes: 0,
             disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),

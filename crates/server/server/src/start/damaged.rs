@@ -13,8 +13,9 @@ use quorate_net::Tls;
 use quorate_peer::{connect, text};
 use quorate_proto::raft::v1::{CopyStateRequest, Identity, raft_service_client::RaftServiceClient};
 use quorate_runtime::{Clock, aside};
-use quorate_state_machine::SnapshotLoader;
-use quorate_storage::{Bootstrap, DataDir, KnownMembers, recent_repairs, record_repair};
+use quorate_storage::{
+    Bootstrap, DataDir, IncomingState, KnownMembers, LoadError, recent_repairs, record_repair,
+};
 use quorate_types::{Duration, LogIndex, NodeId};
 
 /// The time limit for a response, and for each chunk of a state.
@@ -60,7 +61,7 @@ pub(super) async fn replace_state(
     let log_start = aside(|| data.log_start())?;
     let cause = damage.without_advice();
     if log_start.is_zero() {
-        data.replace_lost_state(data.begin_state()?.1)?;
+        data.switch_state(data.begin_state()?.1)?;
         tracing::warn!(damage = cause, "repaired the state: the log has all entries");
         count_repair(metrics, data.path(), "state_file");
         return Ok(());
@@ -73,7 +74,7 @@ pub(super) async fn replace_state(
     let tls = Certificates::read(config)?.peer;
     let mut reasons = Vec::new();
     for address in &members {
-        match ask(&data, log_start, address, tls.as_ref()).await {
+        match ask(&data, log_start, address, tls.as_ref(), config.given.min_free_disk).await {
             Ok(()) => {
                 tracing::warn!(from = address, "repaired the state: copied that of another member");
                 count_repair(metrics, data.path(), "state_file");
@@ -115,6 +116,7 @@ async fn ask(
     min_index: LogIndex,
     address: &str,
     tls: Option<&Arc<Tls>>,
+    min_free_disk: u64,
 ) -> Result<(), Failure> {
     let channel =
         connect(address, tls).await.map_err(|error| Failure::Transient(error.to_string()))?;
@@ -126,7 +128,7 @@ async fn ask(
         ..Identity::default()
     });
     let request = CopyStateRequest { identity, min_index: min_index.value() };
-    copy_state(data, RaftServiceClient::new(channel), request).await
+    copy_state(data, RaftServiceClient::new(channel), request, min_free_disk).await
 }
 
 /// Replaces the state with that of a peer. The old file stays until the copy is complete.
@@ -134,14 +136,21 @@ async fn copy_state(
     data: &DataDir,
     mut peer: RaftServiceClient<Channel>,
     request: CopyStateRequest,
+    min_free_disk: u64,
 ) -> Result<(), Failure> {
     let mut chunks = in_time(peer.copy_state(request)).await?.into_inner();
-    let (store, pending) = data.begin_state()?;
-    let mut loader = SnapshotLoader::new(store.as_ref());
-    let failed = |error| Failure::Transient(format!("cannot store its state: {error}"));
+    let failed = |error| match error {
+        LoadError::Snapshot(error) => {
+            Failure::Transient(format!("cannot store its state: {error}"))
+        }
+        LoadError::Storage(error) => error.into(),
+        // The state of another member is as large.
+        error @ LoadError::NoSpace { .. } => Failure::Fatal(Error::Start(error.to_string())),
+    };
+    let mut state = aside(|| IncomingState::begin(data, min_free_disk)).map_err(failed)?;
     while let Some(response) = in_time(chunks.message()).await? {
-        aside(|| loader.feed(&response.chunk)).map_err(failed)?;
+        aside(|| state.load(&response.chunk)).map_err(failed)?;
     }
-    aside(|| loader.finish()).map_err(failed)?;
-    Ok(aside(|| data.replace_lost_state(pending))?)
+    let loaded = aside(|| state.finish()).map_err(failed)?;
+    Ok(aside(|| data.switch_state(loaded.pending))?)
 }

@@ -388,7 +388,7 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
     // Without an administrator, the other calls of its service would be refused unread. Without a
     // member's identity, the peer port would close the connection.
-    for name in ["auth/Init", "raft/SummarizeState"] {
+    for name in ["auth/Init", "raft/ServeRead"] {
         let rpc = protos.rpcs.iter().find(|rpc| rpc.name == name).expect("it is an RPC");
         let first = cases.iter().find(|case| case.rpc == name && case.code == "Ok");
         let request = node.encode(&protos, rpc, first.expect("it has a case"), 1);

@@ -1,7 +1,7 @@
 //! Long keys, and transactions with many elements.
 
 use crate::{
-    Delta, DeltaWriter, SnapshotLoader, SnapshotWriter,
+    SnapshotLoader, SnapshotWriter,
     core::limits::KEY_BYTES_MAX,
     testing::{Harness, delete, put, range},
 };
@@ -54,7 +54,7 @@ fn a_wide_transaction_pays_for_each_scan_over_the_keys_that_it_has_deleted() {
 }
 
 #[test]
-fn the_longest_keys_pass_through_full_and_incremental_snapshots() {
+fn the_longest_keys_pass_through_a_snapshot() {
     let mut h = Harness::new();
     // A waypoint has two bytes for each zero.
     let key = |number: u8| format!("{number}{}", "\0".repeat(3 << 19));
@@ -64,9 +64,5 @@ fn the_longest_keys_pass_through_full_and_incremental_snapshots() {
     for chunk in SnapshotWriter::new(h.view().reader().clone()) {
         loader.feed(&chunk.unwrap()).unwrap();
     }
-    loader.finish().unwrap();
-    h.put(&key(1), "new");
-    let old = copy.snapshot();
-    let chunks = DeltaWriter::new(h.view().reader().clone(), 7).chunks_for(&*old).unwrap();
-    assert_eq!(Delta::open(chunks).unwrap().verify(old).unwrap().index, h.index());
+    assert_eq!(loader.finish().unwrap().index, h.index());
 }

@@ -65,7 +65,7 @@ struct OldErasures {
 /// # Errors
 /// Like [`SnapshotLoader::finish`], and [`SnapshotError::Obsolete`] for a backup of feature level 1.
 pub fn finish_backup(
-    mut loader: SnapshotLoader<'_>,
+    mut loader: SnapshotLoader<&dyn Store>,
     store: &dyn Store,
 ) -> Result<Head, SnapshotError> {
     let head_row = loader.finish_rows()?;

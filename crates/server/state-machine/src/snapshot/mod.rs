@@ -1,12 +1,12 @@
-//! The state as a whole: full and incremental snapshots, the hashes of a scrub, and the salvage of
-//! a damaged state.
+//! The state as a whole: snapshots, the hashes of a scrub, and the salvage of a damaged state.
 
 pub(crate) mod census;
-pub(crate) mod delta;
 pub(crate) mod describe;
-mod full;
+mod frames;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
+mod stream;
 
-pub(crate) use full::CHUNK_BYTES_MAX;
-pub use full::{SnapshotError, SnapshotLoader, SnapshotWriter};
+#[cfg(test)]
+pub(crate) use stream::PlainWriter;
+pub use stream::{SnapshotError, SnapshotLoader, SnapshotWriter};

@@ -6,15 +6,13 @@
 use std::{fs::File, path::Path, sync::Arc};
 
 use crate::{
-    ChunkFile, DataDir, Error,
+    DataDir, Error,
     backup::stopped::{RUN_BYTES, StoppedError, lock_shared},
-    data_dir::{DELTA_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
+    data_dir::{STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     wal::{ReadOnlyLog, entries_after},
 };
 use quorate_raft::{Entry, LogStart};
-use quorate_state_machine::{
-    ApplyError, Delta, Machine, MachineConfig, Skipped, SnapshotError, View,
-};
+use quorate_state_machine::{ApplyError, Machine, MachineConfig, Skipped, View};
 use quorate_store::{
     Found, MemoryStore, Overlay, Reader, Store, StoreError, files::DiskFiles, read_only,
     scan_readable,
@@ -84,25 +82,13 @@ impl DamagedMember {
     }
 }
 
-/// The rows in a directory, with the incremental snapshot that a start would complete.
+/// The rows in a directory.
 fn state(directory: &Path) -> Result<Arc<dyn Reader>, StoreError> {
     let file = directory.join(STATE_FILE);
-    let delta = directory.join(DELTA_FILE);
     if !file.exists() {
         return Err(StoreError::Corrupt(format!("{} is missing", file.display())));
     }
-    let rows = read_only(&DiskFiles::read_only(directory), STATE_FILE)?;
-    if !delta.exists() {
-        return Ok(rows);
-    }
-    let damaged =
-        |error: SnapshotError| StoreError::Corrupt(format!("{}: {error}", delta.display()));
-    let delta =
-        ChunkFile::open(&delta).map_err(Into::into).and_then(Delta::open).map_err(damaged)?;
-    match delta.verify_result(Arc::clone(&rows)) {
-        Ok(_) | Err(SnapshotError::Store(StoreError::Damaged(_))) => Ok(delta.over(rows)),
-        Err(error) => Err(damaged(error)),
-    }
+    read_only(&DiskFiles::read_only(directory), STATE_FILE)
 }
 
 /// Computes a state with unreadable rows again, if the log still has all its entries.

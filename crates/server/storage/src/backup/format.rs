@@ -5,7 +5,7 @@
 //! element tag, 1 byte; length of the body, 4 bytes; body; CRC32C of tag, length and body, 4 bytes
 //! ```
 //!
-//! Elements are one header (an encoded `SnapshotHeader`), chunks (the snapshot as divided by
+//! Elements are one header (an encoded `SnapshotHeader`), chunks (the compressed snapshot as divided by
 //! `SnapshotWriter`) and one trailer: the number of chunks, the number of bytes in them,
 //! and the XXH3-128 of everything before the trailer, which is the file's digest. Numbers are big
 //! endian. A chunk may be empty. Nothing may follow the trailer.

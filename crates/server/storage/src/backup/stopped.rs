@@ -14,8 +14,7 @@ use std::{
 use crate::{
     DataDir, Error,
     backup::{BackupError, Partial, ReplayError, replay_run},
-    chunk_file::open_verified_delta,
-    data_dir::{DELTA_FILE, LOCK_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
+    data_dir::{LOCK_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     wal::ReadOnlyLog,
 };
 use quorate_proto::cluster::v1::SnapshotHeader;
@@ -195,7 +194,7 @@ pub(super) fn lock_shared(path: &Path) -> Result<Option<File>, StoppedError> {
     }
 }
 
-/// A copy of the state in `directory`, with the incremental snapshot that a start would complete.
+/// A copy of the state in `directory`.
 fn copy_state(directory: &Path, beside: &Path) -> Result<Engine, StoppedError> {
     let rows = directory.join(STATE_FILE);
     let failed = |error| Error::io("copy", rows.display().to_string(), error);
@@ -209,10 +208,5 @@ fn copy_state(directory: &Path, beside: &Path) -> Result<Engine, StoppedError> {
         opened => drop(opened.and_then(|mut file| io::copy(&mut file, &mut copy)).map_err(failed)?),
     }
     let shown = format!("the copy of {}", rows.display());
-    let store = Engine::with_handles(shown, handles, EngineOptions::default())?;
-    let delta = directory.join(DELTA_FILE);
-    if delta.exists() {
-        open_verified_delta(&store, &delta)?.merge(&store, || {})?;
-    }
-    Ok(store)
+    Ok(Engine::with_handles(shown, handles, EngineOptions::default())?)
 }

@@ -507,6 +507,10 @@ impl Store for Engine {
         self.state_bytes.load(Relaxed)
     }
 
+    fn stored_bytes(&self) -> u64 {
+        Sizes::of(&self.tables()).file
+    }
+
     fn index_bytes(&self) -> u64 {
         self.index_bytes.load(Relaxed)
     }

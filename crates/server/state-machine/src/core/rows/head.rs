@@ -389,12 +389,6 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<(Head, Counters), StoreError> 
 
 /// Decodes the row's value.
 pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
-    // The row is empty during a merge (`delta/read.rs`).
-    if row.is_empty() {
-        return Err(StoreError::Corrupt(
-            "corrupt: state/delta is gone, and was only partly merged".to_owned(),
-        ));
-    }
     let row = HeadRow::decode(row)
         .map_err(|error| StoreError::Corrupt(format!("the head row is malformed: {error}")))?;
     check_format(&row)?;

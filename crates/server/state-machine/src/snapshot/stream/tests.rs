@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    snapshot::{CHUNK_BYTES_MAX, SnapshotError, SnapshotLoader, SnapshotWriter},
+    snapshot::{
+        PlainWriter, SnapshotError, SnapshotLoader, SnapshotWriter,
+        frames::{self, PLAIN_BYTES_MAX},
+    },
     testing::{Harness, MapStore, delete},
 };
 use quorate_proto::{command::v1::command::Op, kv::v1::PutRequest};
@@ -13,6 +16,11 @@ use quorate_store::Store as _;
 
 fn chunks(store: &MapStore) -> Vec<Bytes> {
     SnapshotWriter::new(store.snapshot()).collect::<Result<_, _>>().unwrap()
+}
+
+/// A snapshot as release 0.2 wrote it.
+fn plain(store: &MapStore) -> Vec<u8> {
+    PlainWriter::new(store.snapshot()).collect::<Result<Vec<_>, _>>().unwrap().concat()
 }
 
 fn load(bytes: &[u8], cut: usize) -> Result<Arc<MapStore>, SnapshotError> {
@@ -47,10 +55,11 @@ fn a_state_comes_back_row_by_row() {
         harness.put(&format!("big{key}"), &"x".repeat(300 << 10));
     }
     let chunks = chunks(&harness.store);
-    assert!(chunks.len() > 5 && chunks.iter().all(|chunk| chunk.len() <= CHUNK_BYTES_MAX));
     let bytes = chunks.concat();
-    for cut in [1_000, CHUNK_BYTES_MAX, usize::MAX] {
+    assert!(chunks.len() > 5 && bytes.len() < 10_000, "it is compressed to {} bytes", bytes.len());
+    for cut in [7, 1_000, PLAIN_BYTES_MAX, usize::MAX] {
         assert_eq!(load(&bytes, cut).unwrap().rows(), harness.store.rows());
+        assert_eq!(load(&plain(&harness.store), cut).unwrap().rows(), harness.store.rows());
     }
     let store = MapStore::default();
     let mut loader = SnapshotLoader::new(&store);
@@ -70,15 +79,24 @@ fn a_snapshot_is_of_one_moment() {
 
 #[test]
 fn every_flipped_bit_and_every_cut_is_noticed() {
-    let bytes = chunks(&small().store).concat();
-    for at in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 1 << (at % 8);
-        assert!(load(&damaged, usize::MAX).is_err(), "byte {at}");
-        assert!(load(&bytes[..at], at.max(1)).is_err(), "cut at {at}");
+    for bytes in [chunks(&small().store).concat(), plain(&small().store)] {
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1 << (at % 8);
+            assert!(load(&damaged, usize::MAX).is_err(), "byte {at}");
+            assert!(load(&bytes[..at], at.max(1)).is_err(), "cut at {at}");
+        }
+        let longer = [&bytes[..], b"x"].concat();
+        assert!(matches!(load(&longer, usize::MAX), Err(SnapshotError::Corrupt { .. })));
     }
-    let longer = [&bytes[..], b"x"].concat();
-    assert!(matches!(load(&longer, usize::MAX), Err(SnapshotError::Corrupt { .. })));
+}
+
+#[test]
+fn a_frame_that_decodes_to_more_than_a_chunk_is_refused() {
+    let opening = &chunks(&small().store)[0][..12];
+    let bomb = frames::encode(&vec![0; PLAIN_BYTES_MAX + 1]);
+    let error = load(&[opening, &bomb].concat(), usize::MAX).unwrap_err();
+    assert!(error.to_string().contains("cannot be decompressed"), "{error}");
 }
 
 #[test]
@@ -86,7 +104,7 @@ fn another_format_is_named() {
     let mut bytes = chunks(&small().store).concat();
     bytes[11] = 9;
     let error = load(&bytes, usize::MAX).unwrap_err();
-    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 4");
+    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 5");
     let error = load(b"GIF89a, certainly not a snapshot", usize::MAX).unwrap_err();
     assert!(error.to_string().contains("does not start like a snapshot"));
 }
@@ -100,8 +118,7 @@ fn a_state_before_the_first_entry_is_no_snapshot() {
 /// The format must not change by accident. After a release, a change needs a new version.
 #[test]
 fn the_format_is_the_golden_one() {
-    let bytes = chunks(&small().store).concat();
-    let text = crate::testing::hex_lines(&bytes);
+    let text = crate::testing::hex_lines(&plain(&small().store));
     let golden = include_str!("../../../../../../tests/golden/snapshot.hex");
     assert!(text == golden, "the snapshot is now\n{text}");
 }

@@ -1,31 +1,35 @@
 //! Writes the state to a snapshot and loads it.
 //!
-//! A snapshot starts with a magic number and a version. Then come all rows of a consistent view in
+//! A plain snapshot starts with a magic number and a version. Then come all rows of a consistent view in
 //! the order of their keys, the head first, and a trailer with their number and a hash of
-//! everything before it. It is divided into chunks regardless of rows. Loading verifies the content
-//! only at the trailer: if a snapshot is rejected, the store that it was loaded into must be
-//! discarded.
+//! everything before it. Backups of release 0.2 have that form. All other snapshots have a higher version
+//! after the magic number, and then a plain snapshot in compressed frames (`frames.rs`).
+//! Loading verifies the content only at the trailer: if a snapshot is rejected, the store that it was
+//! loaded into must be discarded.
 
+use core::ops::Deref;
 use std::sync::Arc;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::frames::{self, PLAIN_BYTES_MAX};
 use crate::core::{
     level::UPGRADE_STEPS,
     rows::head::{self, Head},
 };
-use quorate_store::{Batch, Reader, Row, Store, StoreError};
+use quorate_store::{Batch, Reader, Store, StoreError};
 use quorate_types::{plant, planted_helper};
 
 /// The first bytes of every snapshot.
 const MAGIC: &[u8; 8] = b"QRSNAP\r\n";
 
-/// The version of the format.
-const VERSION: u32 = 4;
+/// The versions of the format: as it is written, and of its content.
+const VERSION: u32 = 5;
+const PLAIN_VERSION: u32 = 4;
 
-/// The largest chunk, in bytes.
-pub(crate) const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// The size of the magic number and the version.
+const OPENING_BYTES: usize = MAGIC.len() + 4;
 
 /// The largest key and value that a row may have. Above what the machine writes, and far below
 /// what a corrupt length could request.
@@ -47,7 +51,7 @@ pub enum SnapshotError {
     /// The bytes are not a snapshot, or a corrupt one.
     #[error("corrupt snapshot at byte {offset}: {what}")]
     Corrupt {
-        /// The position in the snapshot.
+        /// The position in the snapshot, without compression.
         offset: u64,
         /// What is wrong.
         what: String,
@@ -58,16 +62,44 @@ pub enum SnapshotError {
     /// A backup has a state that release 0.2 must raise first.
     #[error("the state has feature level 1: {UPGRADE_STEPS}")]
     Obsolete,
-    /// An incremental snapshot is malformed or does not fit.
-    #[error("invalid incremental snapshot: {0}")]
-    Delta(&'static str),
-    /// The receiver applied entries while an incremental snapshot was made for it.
-    #[error("the receiver's state changed during the incremental snapshot")]
-    BaseChanged,
 }
 
-/// Writes a snapshot of a view in chunks. It keeps the view until it is dropped.
+/// Writes a snapshot of a view in compressed chunks. It keeps the view until it is dropped.
+#[derive(Debug)]
 pub struct SnapshotWriter {
+    plain: PlainWriter,
+    plain_bytes: u64,
+}
+
+impl SnapshotWriter {
+    /// Starts a snapshot of a consistent view, as returned by [`Store::snapshot`].
+    #[must_use]
+    pub fn new(reader: Arc<dyn Reader>) -> Self {
+        Self { plain: PlainWriter::new(reader), plain_bytes: 0 }
+    }
+
+    /// The size of the chunks so far without compression, in bytes.
+    #[must_use]
+    pub const fn plain_bytes(&self) -> u64 {
+        self.plain_bytes
+    }
+}
+
+impl Iterator for SnapshotWriter {
+    type Item = Result<Bytes, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let is_first = self.plain_bytes == 0;
+        Some(self.plain.next()?.map(|plain| {
+            self.plain_bytes += plain.len() as u64;
+            let frame = frames::encode(&plain);
+            if is_first { [&opening(VERSION)[..], &frame].concat().into() } else { frame }
+        }))
+    }
+}
+
+/// Writes a plain snapshot, in chunks that ignore the ends of rows.
+pub(crate) struct PlainWriter {
     reader: Arc<dyn Reader>,
     hash: Xxh3,
     buffer: BytesMut,
@@ -77,19 +109,16 @@ pub struct SnapshotWriter {
     ended: bool,
 }
 
-impl core::fmt::Debug for SnapshotWriter {
+impl core::fmt::Debug for PlainWriter {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("SnapshotWriter").field("rows", &self.rows).finish_non_exhaustive()
+        f.debug_struct("PlainWriter").field("rows", &self.rows).finish_non_exhaustive()
     }
 }
 
-impl SnapshotWriter {
-    /// Starts a snapshot of a consistent view, as returned by [`Store::snapshot`].
-    #[must_use]
-    pub fn new(reader: Arc<dyn Reader>) -> Self {
-        let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES_MAX);
-        buffer.put_slice(MAGIC);
-        buffer.put_u32(VERSION);
+impl PlainWriter {
+    pub(crate) fn new(reader: Arc<dyn Reader>) -> Self {
+        let mut buffer = BytesMut::with_capacity(2 * PLAIN_BYTES_MAX);
+        buffer.put_slice(&opening(PLAIN_VERSION));
         Self { reader, hash: Xxh3::new(), buffer, next: Some(Vec::new()), rows: 0, ended: false }
     }
 
@@ -105,7 +134,7 @@ impl SnapshotWriter {
             self.buffer.put_slice(&key);
             self.buffer.put_slice(&value);
             self.rows += 1;
-            if self.buffer.len() >= CHUNK_BYTES_MAX {
+            if self.buffer.len() >= PLAIN_BYTES_MAX {
                 last = Some(key);
                 break;
             }
@@ -119,22 +148,22 @@ impl SnapshotWriter {
     }
 
     fn chunk(&mut self) -> Bytes {
-        let is_full = self.buffer.len() >= CHUNK_BYTES_MAX;
+        let is_full = self.buffer.len() >= PLAIN_BYTES_MAX;
         assert!(is_full || self.next.is_none(), "only the last chunk of rows is short");
-        let chunk = self.buffer.split_to(self.buffer.len().min(CHUNK_BYTES_MAX)).freeze();
+        let chunk = self.buffer.split_to(self.buffer.len().min(PLAIN_BYTES_MAX)).freeze();
         self.hash.update(&chunk);
         chunk
     }
 }
 
-impl Iterator for SnapshotWriter {
+impl Iterator for PlainWriter {
     type Item = Result<Bytes, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.ended {
             return None;
         }
-        while self.buffer.len() < CHUNK_BYTES_MAX {
+        while self.buffer.len() < PLAIN_BYTES_MAX {
             let Some(start) = self.next.take() else { break };
             if let Err(error) = self.fill(&start) {
                 self.ended = true;
@@ -159,8 +188,13 @@ impl Iterator for SnapshotWriter {
 /// Loads a snapshot into an empty store. If a call fails, or [`SnapshotLoader::finish`] is not
 /// reached, the store must be discarded.
 #[derive(Debug)]
-pub struct SnapshotLoader<'a> {
-    store: &'a dyn Store,
+pub struct SnapshotLoader<S> {
+    store: S,
+    /// The bytes that were fed and are not decoded yet.
+    input: BytesMut,
+    /// `None` until the version is known.
+    encoding: Option<Encoding>,
+    /// The decoded bytes that are not consumed yet.
     buffer: BytesMut,
     /// How many bytes were consumed before the buffer.
     offset: u64,
@@ -171,6 +205,12 @@ pub struct SnapshotLoader<'a> {
     last_key: Bytes,
     head_row: Option<Bytes>,
     stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encoding {
+    Plain,
+    Compressed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,12 +228,22 @@ impl core::fmt::Debug for HashState {
     }
 }
 
-impl<'a> SnapshotLoader<'a> {
+impl<'a> SnapshotLoader<&'a dyn Store> {
     /// Starts loading into a store that must be empty.
     #[must_use]
     pub fn new(store: &'a dyn Store) -> Self {
+        Self::holding(store)
+    }
+}
+
+impl<S: Deref<Target: Store>> SnapshotLoader<S> {
+    /// Like [`SnapshotLoader::new`], with any pointer to the store.
+    #[must_use]
+    pub fn holding(store: S) -> Self {
         Self {
             store,
+            input: BytesMut::new(),
+            encoding: None,
             buffer: BytesMut::new(),
             offset: 0,
             hash: HashState(Xxh3::new()),
@@ -211,9 +261,32 @@ impl<'a> SnapshotLoader<'a> {
     /// # Errors
     /// If the bytes are corrupt or of an unknown format, or if the store fails.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
-        self.buffer.extend_from_slice(chunk);
-        while self.step()? {}
+        self.input.extend_from_slice(chunk);
+        while self.decode()? {
+            while self.step()? {}
+        }
         Ok(())
+    }
+
+    /// Moves a part of the input to the buffer, at most one frame; `false` if more input is needed.
+    fn decode(&mut self) -> Result<bool, SnapshotError> {
+        match self.encoding {
+            None if self.input.len() < OPENING_BYTES => return Ok(false),
+            None if self.input.starts_with(&opening(VERSION)) => {
+                self.input.advance(OPENING_BYTES);
+                self.encoding = Some(Encoding::Compressed);
+            }
+            // The first step rejects any other opening.
+            None => self.encoding = Some(Encoding::Plain),
+            Some(Encoding::Plain) if self.input.is_empty() => return Ok(false),
+            Some(Encoding::Plain) => self.buffer.unsplit(self.input.split()),
+            Some(Encoding::Compressed) => match frames::take(&mut self.input) {
+                Ok(Some(plain)) => self.buffer.extend_from_slice(&plain),
+                Ok(None) => return Ok(false),
+                Err(error) => return Err(self.corrupt(error.to_string())),
+            },
+        }
+        Ok(true)
     }
 
     /// Completes the load: the snapshot is complete and verified. It is in the store, but not
@@ -232,6 +305,9 @@ impl<'a> SnapshotLoader<'a> {
         if self.stage != Stage::Ended {
             return Err(self.corrupt("it ends early"));
         }
+        if !self.input.is_empty() {
+            return Err(self.corrupt("bytes follow the trailer"));
+        }
         self.flush()?;
         self.head_row.clone().ok_or_else(|| self.corrupt("it has no head"))
     }
@@ -240,12 +316,12 @@ impl<'a> SnapshotLoader<'a> {
     fn step(&mut self) -> Result<bool, SnapshotError> {
         match self.stage {
             Stage::Opening => {
-                let Some(opening) = self.take(MAGIC.len() + 4) else { return Ok(false) };
+                let Some(opening) = self.take(OPENING_BYTES) else { return Ok(false) };
                 if !opening.starts_with(MAGIC) {
                     return Err(self.corrupt("it does not start like a snapshot"));
                 }
                 let version = u32_at(&opening, MAGIC.len());
-                if version != VERSION {
+                if version != PLAIN_VERSION {
                     return Err(SnapshotError::Version(version));
                 }
                 self.stage = Stage::Rows;
@@ -334,35 +410,8 @@ impl<'a> SnapshotLoader<'a> {
     }
 }
 
-/// The rows that are complete in the first chunks of a snapshot, unverified.
-pub(super) fn complete_rows(
-    mut chunks: impl Iterator<Item = Result<Bytes, StoreError>>,
-) -> impl Iterator<Item = Result<Row, StoreError>> {
-    let mut buffer = BytesMut::new();
-    let opening = [&MAGIC[..], &VERSION.to_be_bytes()].concat();
-    let mut is_opened = false;
-    core::iter::from_fn(move || {
-        loop {
-            if !is_opened && buffer.len() >= opening.len() {
-                is_opened = (buffer.split_to(opening.len()) == opening).then_some(true)?;
-            }
-            if is_opened && buffer.len() >= 9 {
-                let key = u32_at(&buffer, 1) as usize;
-                let value = u32_at(&buffer, 5) as usize;
-                if buffer[0] != ROW || key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX {
-                    return None;
-                }
-                if buffer.len() >= 9 + key + value {
-                    let row = buffer.split_to(9 + key + value).freeze();
-                    return Some(Ok((row.slice(9..9 + key), row.slice(9 + key..))));
-                }
-            }
-            match chunks.next()? {
-                Ok(chunk) => buffer.extend_from_slice(&chunk),
-                Err(error) => return Some(Err(error)),
-            }
-        }
-    })
+fn opening(version: u32) -> Vec<u8> {
+    [&MAGIC[..], &version.to_be_bytes()].concat()
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

@@ -1,0 +1,104 @@
+//! An equal disk is enough: a member returns, and another is replaced, on disks of which compressible
+//! events take 80 % of the space above the reserve.
+
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
+
+use quorate::{
+    pb::event::v1::{AppendRequest, Event},
+    testing::Cluster,
+};
+
+use super::{MIB, RESERVE_MIB, disk_of, namespace};
+use crate::{
+    CALM, LIMIT, PROGRAM, eventually,
+    failures::{catch_up::noise, failover::same_state},
+    load::Load,
+};
+
+/// The events before the member's absence, and during it, in MiB. They compress to a third.
+const EARLY_MIB: usize = 208;
+const MISSED_MIB: usize = 16;
+
+async fn append(cluster: &Cluster, leader: u64, mib: usize) {
+    let events = cluster.client_at(leader).with_timeout(LIMIT).events();
+    for _ in 0..mib {
+        let event = |data: &[u8]| Event {
+            r#type: "T".into(),
+            data: Some(data.repeat(3).into()),
+            ..Default::default()
+        };
+        let batch = noise(MIB / 3).chunks(4 << 10).map(event).collect();
+        let request = AppendRequest { stream: "logs".into(), events: batch, ..Default::default() };
+        events.append(request).await.expect("appended");
+    }
+}
+
+fn used_mib(file: &Path) -> usize {
+    fs::metadata(file).expect("it exists").blocks() as usize * 512 / MIB
+}
+
+/// Moves the directory of a stopped member to a disk of its own.
+fn move_to_disk(mib: usize, root: &Path, id: u64) {
+    let name = format!("node-{id}");
+    let old = root.join("old");
+    fs::rename(root.join(&name), &old).expect("it is moved");
+    let new = disk_of(mib, root, &name);
+    let copied = Command::new("cp").arg("-a").arg(old.join(".")).arg(new).status();
+    assert!(copied.expect("it runs").success());
+    fs::remove_dir_all(old).expect("it is removed");
+}
+
+async fn logged(cluster: &Cluster, id: u64, text: &str) {
+    eventually(text, async || cluster.log(id).contains(text).then_some(())).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two_states() {
+    let test = "equal_disk::a_member_returns_and_another_is_replaced_on_disks_without_space_for_two_states";
+    let Some(root) = namespace(test) else { return };
+    let settings =
+        format!("{CALM}retained_log_bytes = {MIB}\nmin_free_disk = {}\n", RESERVE_MIB * MIB);
+    let mut cluster =
+        Cluster::builder(3).program(PROGRAM).dir(&root).settings(settings).start().await;
+    let leader = cluster.wait_for_leader().await;
+    let away = leader % 3 + 1;
+    append(&cluster, leader, EARLY_MIB).await;
+    same_state(&cluster).await;
+    cluster.stop(away).await;
+    append(&cluster, leader, MISSED_MIB).await;
+    // The log has two segments, and a third in reserve.
+    let stored_mib = used_mib(&cluster.data_dir(leader).join("state/rows")) + 48;
+    let disk_mib = RESERVE_MIB + stored_mib * 100 / 80;
+    assert!(disk_mib < EARLY_MIB + MISSED_MIB, "the events fit only because they are compressed");
+    move_to_disk(disk_mib, &root, away);
+
+    // A crash after the deletion of the state, during the copy, loses nothing.
+    let mut load = Load::start(&cluster, 2);
+    cluster.restart(away).await;
+    logged(&cluster, away, "deleted the state").await;
+    let incoming = cluster.data_dir(away).join("state/incoming");
+    eventually("the copy to begin", async || incoming.exists().then_some(())).await;
+    cluster.restart(away).await;
+    logged(&cluster, away, "copied that of another member").await;
+    cluster.wait_until_ready().await;
+    load.progress(20).await;
+    load.stop().await.check(&cluster.client_at(away)).await;
+    same_state(&cluster).await;
+
+    // Without a crash, the same process continues.
+    cluster.stop(away).await;
+    let kv = cluster.client_at(leader).kv();
+    for _ in 0..24 {
+        kv.set("missed", vec![0; MIB / 8]).await.expect("written");
+    }
+    cluster.restart(away).await;
+    cluster.wait_until_ready().await;
+    same_state(&cluster).await;
+    assert_eq!(cluster.log(away).matches("deleted the state").count(), 2);
+
+    disk_of(disk_mib, &root, "node-4");
+    assert_eq!(cluster.replace(away % 3 + 1).await, 4);
+    logged(&cluster, 4, "installed a snapshot").await;
+    same_state(&cluster).await;
+}
