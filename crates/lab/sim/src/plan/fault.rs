@@ -363,7 +363,7 @@ impl Fault {
 
     /// The names of all faults.
     #[must_use]
-    pub const fn names() -> [&'static str; 25] {
+    pub const fn names() -> [&'static str; 26] {
         [
             "crash",
             "kill",
