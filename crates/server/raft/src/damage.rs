@@ -86,7 +86,7 @@ impl Raft {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Input, Membership, Message, Restored};
+    use crate::{Config, Input, Membership, Message, Ready, Restored};
     use quorate_types::{Instant, LogIndex, Term};
 
     #[test]

@@ -144,7 +144,7 @@ impl DataDir {
         private::create_dir_all(&path.join(STATE_DIRECTORY))
             .map_err(|error| Error::io("create", shown(), error))?;
         let disks = Disks::read(path)?.into();
-        let opened = Inner { path: path.into(), identity: identity.into(), disks, lock };
+        let opened = Inner { path: path.into(), identity: identity.into(), disks, _lock: lock };
         opened.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
         Ok(Self { inner: Arc::new(opened) })
     }

@@ -195,7 +195,7 @@ const (
 	ProblemCode_PROBLEM_CODE_NODE_DOWN ProblemCode = 4
 	// A member answers, but is behind or cannot serve or vote.
 	ProblemCode_PROBLEM_CODE_NODE_NOT_READY ProblemCode = 5
-	// A member's state differs or is damaged. A notice while a repair needs no operator.
+	// A member's state differs or is damaged. A notice in the first 30 minutes of a repair.
 	ProblemCode_PROBLEM_CODE_NODE_DAMAGED ProblemCode = 6
 	// A member was outvoted, and has saved the rows that differed.
 	ProblemCode_PROBLEM_CODE_ROWS_SAVED ProblemCode = 7
@@ -205,9 +205,9 @@ const (
 	ProblemCode_PROBLEM_CODE_LINK_FAILING ProblemCode = 9
 	// One more failure stops a cluster of several voters.
 	ProblemCode_PROBLEM_CODE_QUORUM_AT_RISK ProblemCode = 10
-	// A member has too little disk space.
+	// A member has too little disk space. Critical if no quorum of voters has space.
 	ProblemCode_PROBLEM_CODE_DISK_FULL ProblemCode = 11
-	// Appends are rejected because a member's disk is nearly full.
+	// A member's disk has no space for events. Critical if no quorum of voters has any.
 	ProblemCode_PROBLEM_CODE_DISK_REJECTS_EVENTS ProblemCode = 12
 	// A member's disk will soon be full, or too small for a successor to receive the state.
 	ProblemCode_PROBLEM_CODE_DISK_FILLING_UP ProblemCode = 13
@@ -229,6 +229,30 @@ const (
 	ProblemCode_PROBLEM_CODE_ARCHIVE_GAP ProblemCode = 31
 	// A restored cluster deletes nothing by age. A notice if it only grants no locks yet.
 	ProblemCode_PROBLEM_CODE_RESTORE_HOLD ProblemCode = 35
+	// A member's syncs take more than half a second.
+	ProblemCode_PROBLEM_CODE_SLOW_DISK ProblemCode = 40
+	// There were more than 5 unplanned elections in 15 minutes.
+	ProblemCode_PROBLEM_CODE_FREQUENT_ELECTIONS ProblemCode = 41
+	// A member has restarted more than three times in 30 minutes.
+	ProblemCode_PROBLEM_CODE_NODE_RESTARTING ProblemCode = 42
+	// A member rejects calls because of overload. A warning after 10 minutes.
+	ProblemCode_PROBLEM_CODE_OVERLOADED ProblemCode = 43
+	// A member fails calls with internal errors. A warning after 5 minutes.
+	ProblemCode_PROBLEM_CODE_INTERNAL_ERRORS ProblemCode = 44
+	// A member's index of keys has over 80 % of its limit. A warning after 15 minutes.
+	ProblemCode_PROBLEM_CODE_INDEX_NEARLY_FULL ProblemCode = 45
+	// A member has needed three repairs within 7 days.
+	ProblemCode_PROBLEM_CODE_REPEATED_REPAIRS ProblemCode = 46
+	// No scrub has compared a member's state for three intervals. A warning after an hour.
+	ProblemCode_PROBLEM_CODE_SCRUB_OVERDUE ProblemCode = 47
+	// No member has sent a backup for `--backup-max-age`.
+	ProblemCode_PROBLEM_CODE_BACKUP_OVERDUE ProblemCode = 48
+	// The keys of an issuer of JWTs cannot be fetched. A warning after 10 minutes.
+	ProblemCode_PROBLEM_CODE_ISSUER_FAILING ProblemCode = 49
+	// The members run different versions. A warning after 6 hours.
+	ProblemCode_PROBLEM_CODE_MIXED_VERSIONS ProblemCode = 50
+	// A member's successor has not started. A notice while it catches up.
+	ProblemCode_PROBLEM_CODE_REPLACEMENT_UNFINISHED ProblemCode = 51
 	// A service has no usable instance.
 	ProblemCode_PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES ProblemCode = 101
 	// A consumer group is far behind.
@@ -257,6 +281,8 @@ const (
 	ProblemCode_PROBLEM_CODE_SHARD_UNSERVED ProblemCode = 113
 	// A member of a shard set cannot load shards.
 	ProblemCode_PROBLEM_CODE_SHARD_LOAD_FAILING ProblemCode = 114
+	// In the last hour, events were removed before a consumer group had settled them.
+	ProblemCode_PROBLEM_CODE_GROUP_MISSED_EVENTS ProblemCode = 115
 )
 
 // Enum value maps for ProblemCode.
@@ -285,6 +311,18 @@ var (
 		30:  "PROBLEM_CODE_ARCHIVE_LAGGING",
 		31:  "PROBLEM_CODE_ARCHIVE_GAP",
 		35:  "PROBLEM_CODE_RESTORE_HOLD",
+		40:  "PROBLEM_CODE_SLOW_DISK",
+		41:  "PROBLEM_CODE_FREQUENT_ELECTIONS",
+		42:  "PROBLEM_CODE_NODE_RESTARTING",
+		43:  "PROBLEM_CODE_OVERLOADED",
+		44:  "PROBLEM_CODE_INTERNAL_ERRORS",
+		45:  "PROBLEM_CODE_INDEX_NEARLY_FULL",
+		46:  "PROBLEM_CODE_REPEATED_REPAIRS",
+		47:  "PROBLEM_CODE_SCRUB_OVERDUE",
+		48:  "PROBLEM_CODE_BACKUP_OVERDUE",
+		49:  "PROBLEM_CODE_ISSUER_FAILING",
+		50:  "PROBLEM_CODE_MIXED_VERSIONS",
+		51:  "PROBLEM_CODE_REPLACEMENT_UNFINISHED",
 		101: "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES",
 		102: "PROBLEM_CODE_GROUP_LAGGING",
 		103: "PROBLEM_CODE_KAFKA_GROUP_LAGGING",
@@ -299,6 +337,7 @@ var (
 		112: "PROBLEM_CODE_BRANCH_IN_DOUBT",
 		113: "PROBLEM_CODE_SHARD_UNSERVED",
 		114: "PROBLEM_CODE_SHARD_LOAD_FAILING",
+		115: "PROBLEM_CODE_GROUP_MISSED_EVENTS",
 	}
 	ProblemCode_value = map[string]int32{
 		"PROBLEM_CODE_UNSPECIFIED":               0,
@@ -324,6 +363,18 @@ var (
 		"PROBLEM_CODE_ARCHIVE_LAGGING":           30,
 		"PROBLEM_CODE_ARCHIVE_GAP":               31,
 		"PROBLEM_CODE_RESTORE_HOLD":              35,
+		"PROBLEM_CODE_SLOW_DISK":                 40,
+		"PROBLEM_CODE_FREQUENT_ELECTIONS":        41,
+		"PROBLEM_CODE_NODE_RESTARTING":           42,
+		"PROBLEM_CODE_OVERLOADED":                43,
+		"PROBLEM_CODE_INTERNAL_ERRORS":           44,
+		"PROBLEM_CODE_INDEX_NEARLY_FULL":         45,
+		"PROBLEM_CODE_REPEATED_REPAIRS":          46,
+		"PROBLEM_CODE_SCRUB_OVERDUE":             47,
+		"PROBLEM_CODE_BACKUP_OVERDUE":            48,
+		"PROBLEM_CODE_ISSUER_FAILING":            49,
+		"PROBLEM_CODE_MIXED_VERSIONS":            50,
+		"PROBLEM_CODE_REPLACEMENT_UNFINISHED":    51,
 		"PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES": 101,
 		"PROBLEM_CODE_GROUP_LAGGING":             102,
 		"PROBLEM_CODE_KAFKA_GROUP_LAGGING":       103,
@@ -338,6 +389,7 @@ var (
 		"PROBLEM_CODE_BRANCH_IN_DOUBT":           112,
 		"PROBLEM_CODE_SHARD_UNSERVED":            113,
 		"PROBLEM_CODE_SHARD_LOAD_FAILING":        114,
+		"PROBLEM_CODE_GROUP_MISSED_EVENTS":       115,
 	}
 )
 
@@ -595,8 +647,7 @@ type NodeStatus struct {
 	DiskFreeBytes uint64 `protobuf:"varint,30,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	// The approximate size of its state, in bytes.
 	StateBytes uint64 `protobuf:"varint,33,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
-	// The largest state that a successor on an empty disk of the same size could receive, in bytes;
-	// 0 before the first measurement.
+	// Unused since release 0.2: always 0.
 	ReplaceableStateBytes uint64 `protobuf:"varint,34,opt,name=replaceable_state_bytes,json=replaceableStateBytes,proto3" json:"replaceable_state_bytes,omitempty"`
 	// The minimum free space (`--min-free-disk`), in bytes; 0 disables the check.
 	DiskMinFreeBytes uint64 `protobuf:"varint,31,opt,name=disk_min_free_bytes,json=diskMinFreeBytes,proto3" json:"disk_min_free_bytes,omitempty"`
@@ -639,8 +690,16 @@ type NodeStatus struct {
 	RestoreLockWait *durationpb.Duration `protobuf:"bytes,250,opt,name=restore_lock_wait,json=restoreLockWait,proto3" json:"restore_lock_wait,omitempty"`
 	// Whether the cluster deletes nothing by age, because it was restored.
 	RestoreHoldsRetention bool `protobuf:"varint,251,opt,name=restore_holds_retention,json=restoreHoldsRetention,proto3" json:"restore_holds_retention,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Whether it has stopped at the entry after `applied_index`; `problem` says why.
+	CannotApply bool `protobuf:"varint,270,opt,name=cannot_apply,json=cannotApply,proto3" json:"cannot_apply,omitempty"`
+	// The problems that it has found in its own metrics, without their times.
+	OwnProblems []*Problem `protobuf:"bytes,271,rep,name=own_problems,json=ownProblems,proto3" json:"own_problems,omitempty"`
+	// The elections that this process has started, except for transfers.
+	UnplannedElections uint64 `protobuf:"varint,272,opt,name=unplanned_elections,json=unplannedElections,proto3" json:"unplanned_elections,omitempty"`
+	// When a member last sent a complete backup, as far as this node has heard; unset if it knows of none.
+	BackupTime    *timestamppb.Timestamp `protobuf:"bytes,273,opt,name=backup_time,json=backupTime,proto3" json:"backup_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -965,6 +1024,34 @@ func (x *NodeStatus) GetRestoreHoldsRetention() bool {
 		return x.RestoreHoldsRetention
 	}
 	return false
+}
+
+func (x *NodeStatus) GetCannotApply() bool {
+	if x != nil {
+		return x.CannotApply
+	}
+	return false
+}
+
+func (x *NodeStatus) GetOwnProblems() []*Problem {
+	if x != nil {
+		return x.OwnProblems
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetUnplannedElections() uint64 {
+	if x != nil {
+		return x.UnplannedElections
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetBackupTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.BackupTime
+	}
+	return nil
 }
 
 // A listener of a node.
@@ -5434,7 +5521,7 @@ var File_quorate_cluster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	" quorate/cluster/v1/cluster.proto\x12\x12quorate.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x18quorate/lab/v1/lab.proto\x1a quorate/options/v1/options.proto\"\x83\x0e\n" +
+	" quorate/cluster/v1/cluster.proto\x12\x12quorate.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x18quorate/lab/v1/lab.proto\x1a quorate/options/v1/options.proto\"\xd8\x0f\n" +
 	"\n" +
 	"NodeStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12%\n" +
@@ -5483,7 +5570,12 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x10settings_problem\x18\xdf\x01 \x01(\tR\x0fsettingsProblem\x12;\n" +
 	"\x1adisk_events_min_free_bytes\x18\xe0\x01 \x01(\x04R\x16diskEventsMinFreeBytes\x12F\n" +
 	"\x11restore_lock_wait\x18\xfa\x01 \x01(\v2\x19.google.protobuf.DurationR\x0frestoreLockWait\x127\n" +
-	"\x17restore_holds_retention\x18\xfb\x01 \x01(\bR\x15restoreHoldsRetention\"8\n" +
+	"\x17restore_holds_retention\x18\xfb\x01 \x01(\bR\x15restoreHoldsRetention\x12\"\n" +
+	"\fcannot_apply\x18\x8e\x02 \x01(\bR\vcannotApply\x12?\n" +
+	"\fown_problems\x18\x8f\x02 \x03(\v2\x1b.quorate.cluster.v1.ProblemR\vownProblems\x120\n" +
+	"\x13unplanned_elections\x18\x90\x02 \x01(\x04R\x12unplannedElections\x12<\n" +
+	"\vbackup_time\x18\x91\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"backupTime\"8\n" +
 	"\bListener\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\\\n" +
@@ -5834,7 +5926,7 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x10ALARM_CLOCK_JUMP\x10n\x12\x16\n" +
 	"\x12ALARM_CANNOT_STORE\x10o\x12\x14\n" +
 	"\x10ALARM_ROWS_SAVED\x10x\x12\x14\n" +
-	"\x0fALARM_DATA_LOST\x10\xc8\x01*\xc7\t\n" +
+	"\x0fALARM_DATA_LOST\x10\xc8\x01*\x82\r\n" +
 	"\vProblemCode\x12\x1c\n" +
 	"\x18PROBLEM_CODE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16PROBLEM_CODE_NO_LEADER\x10\x01\x12\x1b\n" +
@@ -5859,7 +5951,19 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"!PROBLEM_CODE_CERTIFICATE_EXPIRING\x10\x13\x12 \n" +
 	"\x1cPROBLEM_CODE_ARCHIVE_LAGGING\x10\x1e\x12\x1c\n" +
 	"\x18PROBLEM_CODE_ARCHIVE_GAP\x10\x1f\x12\x1d\n" +
-	"\x19PROBLEM_CODE_RESTORE_HOLD\x10#\x12*\n" +
+	"\x19PROBLEM_CODE_RESTORE_HOLD\x10#\x12\x1a\n" +
+	"\x16PROBLEM_CODE_SLOW_DISK\x10(\x12#\n" +
+	"\x1fPROBLEM_CODE_FREQUENT_ELECTIONS\x10)\x12 \n" +
+	"\x1cPROBLEM_CODE_NODE_RESTARTING\x10*\x12\x1b\n" +
+	"\x17PROBLEM_CODE_OVERLOADED\x10+\x12 \n" +
+	"\x1cPROBLEM_CODE_INTERNAL_ERRORS\x10,\x12\"\n" +
+	"\x1ePROBLEM_CODE_INDEX_NEARLY_FULL\x10-\x12!\n" +
+	"\x1dPROBLEM_CODE_REPEATED_REPAIRS\x10.\x12\x1e\n" +
+	"\x1aPROBLEM_CODE_SCRUB_OVERDUE\x10/\x12\x1f\n" +
+	"\x1bPROBLEM_CODE_BACKUP_OVERDUE\x100\x12\x1f\n" +
+	"\x1bPROBLEM_CODE_ISSUER_FAILING\x101\x12\x1f\n" +
+	"\x1bPROBLEM_CODE_MIXED_VERSIONS\x102\x12'\n" +
+	"#PROBLEM_CODE_REPLACEMENT_UNFINISHED\x103\x12*\n" +
 	"&PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES\x10e\x12\x1e\n" +
 	"\x1aPROBLEM_CODE_GROUP_LAGGING\x10f\x12$\n" +
 	" PROBLEM_CODE_KAFKA_GROUP_LAGGING\x10g\x12$\n" +
@@ -5873,7 +5977,8 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x1dPROBLEM_CODE_RESOLVER_MISSING\x10o\x12 \n" +
 	"\x1cPROBLEM_CODE_BRANCH_IN_DOUBT\x10p\x12\x1f\n" +
 	"\x1bPROBLEM_CODE_SHARD_UNSERVED\x10q\x12#\n" +
-	"\x1fPROBLEM_CODE_SHARD_LOAD_FAILING\x10r*f\n" +
+	"\x1fPROBLEM_CODE_SHARD_LOAD_FAILING\x10r\x12$\n" +
+	" PROBLEM_CODE_GROUP_MISSED_EVENTS\x10s*f\n" +
 	"\bSeverity\x12\x18\n" +
 	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSEVERITY_NOTICE\x10\x01\x12\x14\n" +
@@ -6022,116 +6127,118 @@ var file_quorate_cluster_v1_cluster_proto_depIdxs = []int32{
 	7,  // 5: quorate.cluster.v1.NodeStatus.listeners:type_name -> quorate.cluster.v1.Listener
 	74, // 6: quorate.cluster.v1.NodeStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
 	75, // 7: quorate.cluster.v1.NodeStatus.restore_lock_wait:type_name -> google.protobuf.Duration
-	6,  // 8: quorate.cluster.v1.StatusResponse.nodes:type_name -> quorate.cluster.v1.NodeStatus
-	60, // 9: quorate.cluster.v1.StatusResponse.archives:type_name -> quorate.cluster.v1.ArchiveStatus
-	2,  // 10: quorate.cluster.v1.Problem.code:type_name -> quorate.cluster.v1.ProblemCode
-	3,  // 11: quorate.cluster.v1.Problem.severity:type_name -> quorate.cluster.v1.Severity
-	4,  // 12: quorate.cluster.v1.Problem.scope:type_name -> quorate.cluster.v1.ProblemScope
-	74, // 13: quorate.cluster.v1.Problem.since:type_name -> google.protobuf.Timestamp
-	72, // 14: quorate.cluster.v1.Problem.details:type_name -> quorate.cluster.v1.Problem.DetailsEntry
-	2,  // 15: quorate.cluster.v1.OmittedProblems.code:type_name -> quorate.cluster.v1.ProblemCode
-	4,  // 16: quorate.cluster.v1.Unchecked.scope:type_name -> quorate.cluster.v1.ProblemScope
-	11, // 17: quorate.cluster.v1.ListProblemsResponse.problems:type_name -> quorate.cluster.v1.Problem
-	12, // 18: quorate.cluster.v1.ListProblemsResponse.omitted:type_name -> quorate.cluster.v1.OmittedProblems
-	13, // 19: quorate.cluster.v1.ListProblemsResponse.unchecked:type_name -> quorate.cluster.v1.Unchecked
-	10, // 20: quorate.cluster.v1.ListProblemsResponse.status:type_name -> quorate.cluster.v1.StatusResponse
-	5,  // 21: quorate.cluster.v1.Member.state:type_name -> quorate.cluster.v1.MemberState
-	16, // 22: quorate.cluster.v1.ListMembersResponse.members:type_name -> quorate.cluster.v1.Member
-	16, // 23: quorate.cluster.v1.AddMemberResponse.member:type_name -> quorate.cluster.v1.Member
-	16, // 24: quorate.cluster.v1.RemoveMemberResponse.member:type_name -> quorate.cluster.v1.Member
-	16, // 25: quorate.cluster.v1.ReplaceMemberResponse.member:type_name -> quorate.cluster.v1.Member
-	16, // 26: quorate.cluster.v1.PromoteMemberResponse.member:type_name -> quorate.cluster.v1.Member
-	16, // 27: quorate.cluster.v1.SetPriorityResponse.member:type_name -> quorate.cluster.v1.Member
-	34, // 28: quorate.cluster.v1.ScrubResponse.differences:type_name -> quorate.cluster.v1.StateDifference
-	35, // 29: quorate.cluster.v1.ScrubResponse.skipped:type_name -> quorate.cluster.v1.SkippedNode
-	33, // 30: quorate.cluster.v1.ScrubResponse.damage:type_name -> quorate.cluster.v1.FoundDamage
-	75, // 31: quorate.cluster.v1.RepairTimeResponse.lead:type_name -> google.protobuf.Duration
-	75, // 32: quorate.cluster.v1.RepairTimeResponse.accepted_jump:type_name -> google.protobuf.Duration
-	42, // 33: quorate.cluster.v1.SaveSnapshotResponse.header:type_name -> quorate.cluster.v1.SnapshotHeader
-	43, // 34: quorate.cluster.v1.SaveSnapshotResponse.chunk:type_name -> quorate.cluster.v1.SnapshotChunk
-	44, // 35: quorate.cluster.v1.SaveSnapshotResponse.end:type_name -> quorate.cluster.v1.SnapshotEnd
-	74, // 36: quorate.cluster.v1.SnapshotHeader.time:type_name -> google.protobuf.Timestamp
-	42, // 37: quorate.cluster.v1.SnapshotSummary.header:type_name -> quorate.cluster.v1.SnapshotHeader
-	46, // 38: quorate.cluster.v1.SnapshotSummary.restore:type_name -> quorate.cluster.v1.RestoreReport
-	74, // 39: quorate.cluster.v1.RestoreReport.backup_time:type_name -> google.protobuf.Timestamp
-	74, // 40: quorate.cluster.v1.RestoreReport.start_time:type_name -> google.protobuf.Timestamp
-	75, // 41: quorate.cluster.v1.RestoreReport.longest_ttl:type_name -> google.protobuf.Duration
-	75, // 42: quorate.cluster.v1.RestoreReport.lock_wait:type_name -> google.protobuf.Duration
-	75, // 43: quorate.cluster.v1.RestoreReport.lock_wait_left:type_name -> google.protobuf.Duration
-	47, // 44: quorate.cluster.v1.RestoreReport.overdue:type_name -> quorate.cluster.v1.Overdue
-	49, // 45: quorate.cluster.v1.RestoreReport.users:type_name -> quorate.cluster.v1.RestoredUser
-	48, // 46: quorate.cluster.v1.Overdue.streams:type_name -> quorate.cluster.v1.OverdueStream
-	46, // 47: quorate.cluster.v1.GetRestoreResponse.restore:type_name -> quorate.cluster.v1.RestoreReport
-	75, // 48: quorate.cluster.v1.ReleaseRestoreRequest.lock_wait:type_name -> google.protobuf.Duration
-	75, // 49: quorate.cluster.v1.ReleaseRestoreResponse.lock_wait_left:type_name -> google.protobuf.Duration
-	56, // 50: quorate.cluster.v1.FollowLogResponse.entries:type_name -> quorate.cluster.v1.LogEntry
-	57, // 51: quorate.cluster.v1.LogEntry.membership:type_name -> quorate.cluster.v1.LogMembership
-	74, // 52: quorate.cluster.v1.Archive.first_time:type_name -> google.protobuf.Timestamp
-	74, // 53: quorate.cluster.v1.Archive.last_time:type_name -> google.protobuf.Timestamp
-	75, // 54: quorate.cluster.v1.Archive.retention:type_name -> google.protobuf.Duration
-	75, // 55: quorate.cluster.v1.Archive.base_interval:type_name -> google.protobuf.Duration
-	59, // 56: quorate.cluster.v1.Archive.gaps:type_name -> quorate.cluster.v1.ArchiveGap
-	74, // 57: quorate.cluster.v1.ArchiveGap.after_time:type_name -> google.protobuf.Timestamp
-	74, // 58: quorate.cluster.v1.ArchiveGap.next_time:type_name -> google.protobuf.Timestamp
-	58, // 59: quorate.cluster.v1.ArchiveStatus.archive:type_name -> quorate.cluster.v1.Archive
-	74, // 60: quorate.cluster.v1.ArchiveStatus.report_time:type_name -> google.protobuf.Timestamp
-	75, // 61: quorate.cluster.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
-	58, // 62: quorate.cluster.v1.ReportArchiveRequest.archive:type_name -> quorate.cluster.v1.Archive
-	60, // 63: quorate.cluster.v1.ListArchivesResponse.archives:type_name -> quorate.cluster.v1.ArchiveStatus
-	6,  // 64: quorate.cluster.v1.ObserveResponse.status:type_name -> quorate.cluster.v1.NodeStatus
-	16, // 65: quorate.cluster.v1.ObserveResponse.members:type_name -> quorate.cluster.v1.Member
-	69, // 66: quorate.cluster.v1.ObserveResponse.log:type_name -> quorate.cluster.v1.ObservedEntry
-	70, // 67: quorate.cluster.v1.ObserveResponse.messages:type_name -> quorate.cluster.v1.MessageCount
-	73, // 68: quorate.cluster.v1.ObserveResponse.latencies:type_name -> quorate.cluster.v1.ObserveResponse.LatenciesEntry
-	71, // 69: quorate.cluster.v1.ObserveResponse.requests:type_name -> quorate.cluster.v1.ObservedRequest
-	76, // 70: quorate.cluster.v1.ObserveResponse.link_faults:type_name -> quorate.lab.v1.ActiveLinkFault
-	77, // 71: quorate.cluster.v1.ObserveResponse.node_faults:type_name -> quorate.lab.v1.ActiveNodeFault
-	78, // 72: quorate.cluster.v1.MessageCount.kind:type_name -> quorate.lab.v1.MessageKind
-	9,  // 73: quorate.cluster.v1.ClusterService.Status:input_type -> quorate.cluster.v1.StatusRequest
-	14, // 74: quorate.cluster.v1.ClusterService.ListProblems:input_type -> quorate.cluster.v1.ListProblemsRequest
-	67, // 75: quorate.cluster.v1.ClusterService.Observe:input_type -> quorate.cluster.v1.ObserveRequest
-	17, // 76: quorate.cluster.v1.ClusterService.ListMembers:input_type -> quorate.cluster.v1.ListMembersRequest
-	19, // 77: quorate.cluster.v1.ClusterService.AddMember:input_type -> quorate.cluster.v1.AddMemberRequest
-	21, // 78: quorate.cluster.v1.ClusterService.RemoveMember:input_type -> quorate.cluster.v1.RemoveMemberRequest
-	23, // 79: quorate.cluster.v1.ClusterService.ReplaceMember:input_type -> quorate.cluster.v1.ReplaceMemberRequest
-	25, // 80: quorate.cluster.v1.ClusterService.PromoteMember:input_type -> quorate.cluster.v1.PromoteMemberRequest
-	27, // 81: quorate.cluster.v1.ClusterService.SetPriority:input_type -> quorate.cluster.v1.SetPriorityRequest
-	29, // 82: quorate.cluster.v1.ClusterService.StateHash:input_type -> quorate.cluster.v1.StateHashRequest
-	31, // 83: quorate.cluster.v1.ClusterService.Scrub:input_type -> quorate.cluster.v1.ScrubRequest
-	36, // 84: quorate.cluster.v1.ClusterService.TransferLeadership:input_type -> quorate.cluster.v1.TransferLeadershipRequest
-	40, // 85: quorate.cluster.v1.ClusterService.SaveSnapshot:input_type -> quorate.cluster.v1.SaveSnapshotRequest
-	54, // 86: quorate.cluster.v1.ClusterService.FollowLog:input_type -> quorate.cluster.v1.FollowLogRequest
-	61, // 87: quorate.cluster.v1.ClusterService.ReportArchive:input_type -> quorate.cluster.v1.ReportArchiveRequest
-	63, // 88: quorate.cluster.v1.ClusterService.ListArchives:input_type -> quorate.cluster.v1.ListArchivesRequest
-	65, // 89: quorate.cluster.v1.ClusterService.ForgetArchive:input_type -> quorate.cluster.v1.ForgetArchiveRequest
-	50, // 90: quorate.cluster.v1.ClusterService.GetRestore:input_type -> quorate.cluster.v1.GetRestoreRequest
-	52, // 91: quorate.cluster.v1.ClusterService.ReleaseRestore:input_type -> quorate.cluster.v1.ReleaseRestoreRequest
-	38, // 92: quorate.cluster.v1.ClusterService.RepairTime:input_type -> quorate.cluster.v1.RepairTimeRequest
-	10, // 93: quorate.cluster.v1.ClusterService.Status:output_type -> quorate.cluster.v1.StatusResponse
-	15, // 94: quorate.cluster.v1.ClusterService.ListProblems:output_type -> quorate.cluster.v1.ListProblemsResponse
-	68, // 95: quorate.cluster.v1.ClusterService.Observe:output_type -> quorate.cluster.v1.ObserveResponse
-	18, // 96: quorate.cluster.v1.ClusterService.ListMembers:output_type -> quorate.cluster.v1.ListMembersResponse
-	20, // 97: quorate.cluster.v1.ClusterService.AddMember:output_type -> quorate.cluster.v1.AddMemberResponse
-	22, // 98: quorate.cluster.v1.ClusterService.RemoveMember:output_type -> quorate.cluster.v1.RemoveMemberResponse
-	24, // 99: quorate.cluster.v1.ClusterService.ReplaceMember:output_type -> quorate.cluster.v1.ReplaceMemberResponse
-	26, // 100: quorate.cluster.v1.ClusterService.PromoteMember:output_type -> quorate.cluster.v1.PromoteMemberResponse
-	28, // 101: quorate.cluster.v1.ClusterService.SetPriority:output_type -> quorate.cluster.v1.SetPriorityResponse
-	30, // 102: quorate.cluster.v1.ClusterService.StateHash:output_type -> quorate.cluster.v1.StateHashResponse
-	32, // 103: quorate.cluster.v1.ClusterService.Scrub:output_type -> quorate.cluster.v1.ScrubResponse
-	37, // 104: quorate.cluster.v1.ClusterService.TransferLeadership:output_type -> quorate.cluster.v1.TransferLeadershipResponse
-	41, // 105: quorate.cluster.v1.ClusterService.SaveSnapshot:output_type -> quorate.cluster.v1.SaveSnapshotResponse
-	55, // 106: quorate.cluster.v1.ClusterService.FollowLog:output_type -> quorate.cluster.v1.FollowLogResponse
-	62, // 107: quorate.cluster.v1.ClusterService.ReportArchive:output_type -> quorate.cluster.v1.ReportArchiveResponse
-	64, // 108: quorate.cluster.v1.ClusterService.ListArchives:output_type -> quorate.cluster.v1.ListArchivesResponse
-	66, // 109: quorate.cluster.v1.ClusterService.ForgetArchive:output_type -> quorate.cluster.v1.ForgetArchiveResponse
-	51, // 110: quorate.cluster.v1.ClusterService.GetRestore:output_type -> quorate.cluster.v1.GetRestoreResponse
-	53, // 111: quorate.cluster.v1.ClusterService.ReleaseRestore:output_type -> quorate.cluster.v1.ReleaseRestoreResponse
-	39, // 112: quorate.cluster.v1.ClusterService.RepairTime:output_type -> quorate.cluster.v1.RepairTimeResponse
-	93, // [93:113] is the sub-list for method output_type
-	73, // [73:93] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	11, // 8: quorate.cluster.v1.NodeStatus.own_problems:type_name -> quorate.cluster.v1.Problem
+	74, // 9: quorate.cluster.v1.NodeStatus.backup_time:type_name -> google.protobuf.Timestamp
+	6,  // 10: quorate.cluster.v1.StatusResponse.nodes:type_name -> quorate.cluster.v1.NodeStatus
+	60, // 11: quorate.cluster.v1.StatusResponse.archives:type_name -> quorate.cluster.v1.ArchiveStatus
+	2,  // 12: quorate.cluster.v1.Problem.code:type_name -> quorate.cluster.v1.ProblemCode
+	3,  // 13: quorate.cluster.v1.Problem.severity:type_name -> quorate.cluster.v1.Severity
+	4,  // 14: quorate.cluster.v1.Problem.scope:type_name -> quorate.cluster.v1.ProblemScope
+	74, // 15: quorate.cluster.v1.Problem.since:type_name -> google.protobuf.Timestamp
+	72, // 16: quorate.cluster.v1.Problem.details:type_name -> quorate.cluster.v1.Problem.DetailsEntry
+	2,  // 17: quorate.cluster.v1.OmittedProblems.code:type_name -> quorate.cluster.v1.ProblemCode
+	4,  // 18: quorate.cluster.v1.Unchecked.scope:type_name -> quorate.cluster.v1.ProblemScope
+	11, // 19: quorate.cluster.v1.ListProblemsResponse.problems:type_name -> quorate.cluster.v1.Problem
+	12, // 20: quorate.cluster.v1.ListProblemsResponse.omitted:type_name -> quorate.cluster.v1.OmittedProblems
+	13, // 21: quorate.cluster.v1.ListProblemsResponse.unchecked:type_name -> quorate.cluster.v1.Unchecked
+	10, // 22: quorate.cluster.v1.ListProblemsResponse.status:type_name -> quorate.cluster.v1.StatusResponse
+	5,  // 23: quorate.cluster.v1.Member.state:type_name -> quorate.cluster.v1.MemberState
+	16, // 24: quorate.cluster.v1.ListMembersResponse.members:type_name -> quorate.cluster.v1.Member
+	16, // 25: quorate.cluster.v1.AddMemberResponse.member:type_name -> quorate.cluster.v1.Member
+	16, // 26: quorate.cluster.v1.RemoveMemberResponse.member:type_name -> quorate.cluster.v1.Member
+	16, // 27: quorate.cluster.v1.ReplaceMemberResponse.member:type_name -> quorate.cluster.v1.Member
+	16, // 28: quorate.cluster.v1.PromoteMemberResponse.member:type_name -> quorate.cluster.v1.Member
+	16, // 29: quorate.cluster.v1.SetPriorityResponse.member:type_name -> quorate.cluster.v1.Member
+	34, // 30: quorate.cluster.v1.ScrubResponse.differences:type_name -> quorate.cluster.v1.StateDifference
+	35, // 31: quorate.cluster.v1.ScrubResponse.skipped:type_name -> quorate.cluster.v1.SkippedNode
+	33, // 32: quorate.cluster.v1.ScrubResponse.damage:type_name -> quorate.cluster.v1.FoundDamage
+	75, // 33: quorate.cluster.v1.RepairTimeResponse.lead:type_name -> google.protobuf.Duration
+	75, // 34: quorate.cluster.v1.RepairTimeResponse.accepted_jump:type_name -> google.protobuf.Duration
+	42, // 35: quorate.cluster.v1.SaveSnapshotResponse.header:type_name -> quorate.cluster.v1.SnapshotHeader
+	43, // 36: quorate.cluster.v1.SaveSnapshotResponse.chunk:type_name -> quorate.cluster.v1.SnapshotChunk
+	44, // 37: quorate.cluster.v1.SaveSnapshotResponse.end:type_name -> quorate.cluster.v1.SnapshotEnd
+	74, // 38: quorate.cluster.v1.SnapshotHeader.time:type_name -> google.protobuf.Timestamp
+	42, // 39: quorate.cluster.v1.SnapshotSummary.header:type_name -> quorate.cluster.v1.SnapshotHeader
+	46, // 40: quorate.cluster.v1.SnapshotSummary.restore:type_name -> quorate.cluster.v1.RestoreReport
+	74, // 41: quorate.cluster.v1.RestoreReport.backup_time:type_name -> google.protobuf.Timestamp
+	74, // 42: quorate.cluster.v1.RestoreReport.start_time:type_name -> google.protobuf.Timestamp
+	75, // 43: quorate.cluster.v1.RestoreReport.longest_ttl:type_name -> google.protobuf.Duration
+	75, // 44: quorate.cluster.v1.RestoreReport.lock_wait:type_name -> google.protobuf.Duration
+	75, // 45: quorate.cluster.v1.RestoreReport.lock_wait_left:type_name -> google.protobuf.Duration
+	47, // 46: quorate.cluster.v1.RestoreReport.overdue:type_name -> quorate.cluster.v1.Overdue
+	49, // 47: quorate.cluster.v1.RestoreReport.users:type_name -> quorate.cluster.v1.RestoredUser
+	48, // 48: quorate.cluster.v1.Overdue.streams:type_name -> quorate.cluster.v1.OverdueStream
+	46, // 49: quorate.cluster.v1.GetRestoreResponse.restore:type_name -> quorate.cluster.v1.RestoreReport
+	75, // 50: quorate.cluster.v1.ReleaseRestoreRequest.lock_wait:type_name -> google.protobuf.Duration
+	75, // 51: quorate.cluster.v1.ReleaseRestoreResponse.lock_wait_left:type_name -> google.protobuf.Duration
+	56, // 52: quorate.cluster.v1.FollowLogResponse.entries:type_name -> quorate.cluster.v1.LogEntry
+	57, // 53: quorate.cluster.v1.LogEntry.membership:type_name -> quorate.cluster.v1.LogMembership
+	74, // 54: quorate.cluster.v1.Archive.first_time:type_name -> google.protobuf.Timestamp
+	74, // 55: quorate.cluster.v1.Archive.last_time:type_name -> google.protobuf.Timestamp
+	75, // 56: quorate.cluster.v1.Archive.retention:type_name -> google.protobuf.Duration
+	75, // 57: quorate.cluster.v1.Archive.base_interval:type_name -> google.protobuf.Duration
+	59, // 58: quorate.cluster.v1.Archive.gaps:type_name -> quorate.cluster.v1.ArchiveGap
+	74, // 59: quorate.cluster.v1.ArchiveGap.after_time:type_name -> google.protobuf.Timestamp
+	74, // 60: quorate.cluster.v1.ArchiveGap.next_time:type_name -> google.protobuf.Timestamp
+	58, // 61: quorate.cluster.v1.ArchiveStatus.archive:type_name -> quorate.cluster.v1.Archive
+	74, // 62: quorate.cluster.v1.ArchiveStatus.report_time:type_name -> google.protobuf.Timestamp
+	75, // 63: quorate.cluster.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
+	58, // 64: quorate.cluster.v1.ReportArchiveRequest.archive:type_name -> quorate.cluster.v1.Archive
+	60, // 65: quorate.cluster.v1.ListArchivesResponse.archives:type_name -> quorate.cluster.v1.ArchiveStatus
+	6,  // 66: quorate.cluster.v1.ObserveResponse.status:type_name -> quorate.cluster.v1.NodeStatus
+	16, // 67: quorate.cluster.v1.ObserveResponse.members:type_name -> quorate.cluster.v1.Member
+	69, // 68: quorate.cluster.v1.ObserveResponse.log:type_name -> quorate.cluster.v1.ObservedEntry
+	70, // 69: quorate.cluster.v1.ObserveResponse.messages:type_name -> quorate.cluster.v1.MessageCount
+	73, // 70: quorate.cluster.v1.ObserveResponse.latencies:type_name -> quorate.cluster.v1.ObserveResponse.LatenciesEntry
+	71, // 71: quorate.cluster.v1.ObserveResponse.requests:type_name -> quorate.cluster.v1.ObservedRequest
+	76, // 72: quorate.cluster.v1.ObserveResponse.link_faults:type_name -> quorate.lab.v1.ActiveLinkFault
+	77, // 73: quorate.cluster.v1.ObserveResponse.node_faults:type_name -> quorate.lab.v1.ActiveNodeFault
+	78, // 74: quorate.cluster.v1.MessageCount.kind:type_name -> quorate.lab.v1.MessageKind
+	9,  // 75: quorate.cluster.v1.ClusterService.Status:input_type -> quorate.cluster.v1.StatusRequest
+	14, // 76: quorate.cluster.v1.ClusterService.ListProblems:input_type -> quorate.cluster.v1.ListProblemsRequest
+	67, // 77: quorate.cluster.v1.ClusterService.Observe:input_type -> quorate.cluster.v1.ObserveRequest
+	17, // 78: quorate.cluster.v1.ClusterService.ListMembers:input_type -> quorate.cluster.v1.ListMembersRequest
+	19, // 79: quorate.cluster.v1.ClusterService.AddMember:input_type -> quorate.cluster.v1.AddMemberRequest
+	21, // 80: quorate.cluster.v1.ClusterService.RemoveMember:input_type -> quorate.cluster.v1.RemoveMemberRequest
+	23, // 81: quorate.cluster.v1.ClusterService.ReplaceMember:input_type -> quorate.cluster.v1.ReplaceMemberRequest
+	25, // 82: quorate.cluster.v1.ClusterService.PromoteMember:input_type -> quorate.cluster.v1.PromoteMemberRequest
+	27, // 83: quorate.cluster.v1.ClusterService.SetPriority:input_type -> quorate.cluster.v1.SetPriorityRequest
+	29, // 84: quorate.cluster.v1.ClusterService.StateHash:input_type -> quorate.cluster.v1.StateHashRequest
+	31, // 85: quorate.cluster.v1.ClusterService.Scrub:input_type -> quorate.cluster.v1.ScrubRequest
+	36, // 86: quorate.cluster.v1.ClusterService.TransferLeadership:input_type -> quorate.cluster.v1.TransferLeadershipRequest
+	40, // 87: quorate.cluster.v1.ClusterService.SaveSnapshot:input_type -> quorate.cluster.v1.SaveSnapshotRequest
+	54, // 88: quorate.cluster.v1.ClusterService.FollowLog:input_type -> quorate.cluster.v1.FollowLogRequest
+	61, // 89: quorate.cluster.v1.ClusterService.ReportArchive:input_type -> quorate.cluster.v1.ReportArchiveRequest
+	63, // 90: quorate.cluster.v1.ClusterService.ListArchives:input_type -> quorate.cluster.v1.ListArchivesRequest
+	65, // 91: quorate.cluster.v1.ClusterService.ForgetArchive:input_type -> quorate.cluster.v1.ForgetArchiveRequest
+	50, // 92: quorate.cluster.v1.ClusterService.GetRestore:input_type -> quorate.cluster.v1.GetRestoreRequest
+	52, // 93: quorate.cluster.v1.ClusterService.ReleaseRestore:input_type -> quorate.cluster.v1.ReleaseRestoreRequest
+	38, // 94: quorate.cluster.v1.ClusterService.RepairTime:input_type -> quorate.cluster.v1.RepairTimeRequest
+	10, // 95: quorate.cluster.v1.ClusterService.Status:output_type -> quorate.cluster.v1.StatusResponse
+	15, // 96: quorate.cluster.v1.ClusterService.ListProblems:output_type -> quorate.cluster.v1.ListProblemsResponse
+	68, // 97: quorate.cluster.v1.ClusterService.Observe:output_type -> quorate.cluster.v1.ObserveResponse
+	18, // 98: quorate.cluster.v1.ClusterService.ListMembers:output_type -> quorate.cluster.v1.ListMembersResponse
+	20, // 99: quorate.cluster.v1.ClusterService.AddMember:output_type -> quorate.cluster.v1.AddMemberResponse
+	22, // 100: quorate.cluster.v1.ClusterService.RemoveMember:output_type -> quorate.cluster.v1.RemoveMemberResponse
+	24, // 101: quorate.cluster.v1.ClusterService.ReplaceMember:output_type -> quorate.cluster.v1.ReplaceMemberResponse
+	26, // 102: quorate.cluster.v1.ClusterService.PromoteMember:output_type -> quorate.cluster.v1.PromoteMemberResponse
+	28, // 103: quorate.cluster.v1.ClusterService.SetPriority:output_type -> quorate.cluster.v1.SetPriorityResponse
+	30, // 104: quorate.cluster.v1.ClusterService.StateHash:output_type -> quorate.cluster.v1.StateHashResponse
+	32, // 105: quorate.cluster.v1.ClusterService.Scrub:output_type -> quorate.cluster.v1.ScrubResponse
+	37, // 106: quorate.cluster.v1.ClusterService.TransferLeadership:output_type -> quorate.cluster.v1.TransferLeadershipResponse
+	41, // 107: quorate.cluster.v1.ClusterService.SaveSnapshot:output_type -> quorate.cluster.v1.SaveSnapshotResponse
+	55, // 108: quorate.cluster.v1.ClusterService.FollowLog:output_type -> quorate.cluster.v1.FollowLogResponse
+	62, // 109: quorate.cluster.v1.ClusterService.ReportArchive:output_type -> quorate.cluster.v1.ReportArchiveResponse
+	64, // 110: quorate.cluster.v1.ClusterService.ListArchives:output_type -> quorate.cluster.v1.ListArchivesResponse
+	66, // 111: quorate.cluster.v1.ClusterService.ForgetArchive:output_type -> quorate.cluster.v1.ForgetArchiveResponse
+	51, // 112: quorate.cluster.v1.ClusterService.GetRestore:output_type -> quorate.cluster.v1.GetRestoreResponse
+	53, // 113: quorate.cluster.v1.ClusterService.ReleaseRestore:output_type -> quorate.cluster.v1.ReleaseRestoreResponse
+	39, // 114: quorate.cluster.v1.ClusterService.RepairTime:output_type -> quorate.cluster.v1.RepairTimeResponse
+	95, // [95:115] is the sub-list for method output_type
+	75, // [75:95] is the sub-list for method input_type
+	75, // [75:75] is the sub-list for extension type_name
+	75, // [75:75] is the sub-list for extension extendee
+	0,  // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_quorate_cluster_v1_cluster_proto_init() }

@@ -149,7 +149,7 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     PROBLEM_CODE_NODE_NOT_READY: _ProblemCode.ValueType  # 5
     """A member answers, but is behind or cannot serve or vote."""
     PROBLEM_CODE_NODE_DAMAGED: _ProblemCode.ValueType  # 6
-    """A member's state differs or is damaged. A notice while a repair needs no operator."""
+    """A member's state differs or is damaged. A notice in the first 30 minutes of a repair."""
     PROBLEM_CODE_ROWS_SAVED: _ProblemCode.ValueType  # 7
     """A member was outvoted, and has saved the rows that differed."""
     PROBLEM_CODE_DATA_LOST: _ProblemCode.ValueType  # 8
@@ -159,9 +159,9 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     PROBLEM_CODE_QUORUM_AT_RISK: _ProblemCode.ValueType  # 10
     """One more failure stops a cluster of several voters."""
     PROBLEM_CODE_DISK_FULL: _ProblemCode.ValueType  # 11
-    """A member has too little disk space."""
+    """A member has too little disk space. Critical if no quorum of voters has space."""
     PROBLEM_CODE_DISK_REJECTS_EVENTS: _ProblemCode.ValueType  # 12
-    """Appends are rejected because a member's disk is nearly full."""
+    """A member's disk has no space for events. Critical if no quorum of voters has any."""
     PROBLEM_CODE_DISK_FILLING_UP: _ProblemCode.ValueType  # 13
     """A member's disk will soon be full, or too small for a successor to receive the state."""
     PROBLEM_CODE_INDEX_FULL: _ProblemCode.ValueType  # 14
@@ -182,6 +182,30 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     """No member has the entries that an archive needs next. A notice once it has continued with a new base."""
     PROBLEM_CODE_RESTORE_HOLD: _ProblemCode.ValueType  # 35
     """A restored cluster deletes nothing by age. A notice if it only grants no locks yet."""
+    PROBLEM_CODE_SLOW_DISK: _ProblemCode.ValueType  # 40
+    """A member's syncs take more than half a second."""
+    PROBLEM_CODE_FREQUENT_ELECTIONS: _ProblemCode.ValueType  # 41
+    """There were more than 5 unplanned elections in 15 minutes."""
+    PROBLEM_CODE_NODE_RESTARTING: _ProblemCode.ValueType  # 42
+    """A member has restarted more than three times in 30 minutes."""
+    PROBLEM_CODE_OVERLOADED: _ProblemCode.ValueType  # 43
+    """A member rejects calls because of overload. A warning after 10 minutes."""
+    PROBLEM_CODE_INTERNAL_ERRORS: _ProblemCode.ValueType  # 44
+    """A member fails calls with internal errors. A warning after 5 minutes."""
+    PROBLEM_CODE_INDEX_NEARLY_FULL: _ProblemCode.ValueType  # 45
+    """A member's index of keys has over 80 % of its limit. A warning after 15 minutes."""
+    PROBLEM_CODE_REPEATED_REPAIRS: _ProblemCode.ValueType  # 46
+    """A member has needed three repairs within 7 days."""
+    PROBLEM_CODE_SCRUB_OVERDUE: _ProblemCode.ValueType  # 47
+    """No scrub has compared a member's state for three intervals. A warning after an hour."""
+    PROBLEM_CODE_BACKUP_OVERDUE: _ProblemCode.ValueType  # 48
+    """No member has sent a backup for `--backup-max-age`."""
+    PROBLEM_CODE_ISSUER_FAILING: _ProblemCode.ValueType  # 49
+    """The keys of an issuer of JWTs cannot be fetched. A warning after 10 minutes."""
+    PROBLEM_CODE_MIXED_VERSIONS: _ProblemCode.ValueType  # 50
+    """The members run different versions. A warning after 6 hours."""
+    PROBLEM_CODE_REPLACEMENT_UNFINISHED: _ProblemCode.ValueType  # 51
+    """A member's successor has not started. A notice while it catches up."""
     PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: _ProblemCode.ValueType  # 101
     """A service has no usable instance."""
     PROBLEM_CODE_GROUP_LAGGING: _ProblemCode.ValueType  # 102
@@ -210,6 +234,8 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     """A set has shards that no member serves."""
     PROBLEM_CODE_SHARD_LOAD_FAILING: _ProblemCode.ValueType  # 114
     """A member of a shard set cannot load shards."""
+    PROBLEM_CODE_GROUP_MISSED_EVENTS: _ProblemCode.ValueType  # 115
+    """In the last hour, events were removed before a consumer group had settled them."""
 
 class ProblemCode(_ProblemCode, metaclass=_ProblemCodeEnumTypeWrapper):
     """The kind of a problem. Its name in lower case and without the prefix, such as `node_down`, never changes.
@@ -229,7 +255,7 @@ PROBLEM_CODE_NODE_DOWN: ProblemCode.ValueType  # 4
 PROBLEM_CODE_NODE_NOT_READY: ProblemCode.ValueType  # 5
 """A member answers, but is behind or cannot serve or vote."""
 PROBLEM_CODE_NODE_DAMAGED: ProblemCode.ValueType  # 6
-"""A member's state differs or is damaged. A notice while a repair needs no operator."""
+"""A member's state differs or is damaged. A notice in the first 30 minutes of a repair."""
 PROBLEM_CODE_ROWS_SAVED: ProblemCode.ValueType  # 7
 """A member was outvoted, and has saved the rows that differed."""
 PROBLEM_CODE_DATA_LOST: ProblemCode.ValueType  # 8
@@ -239,9 +265,9 @@ PROBLEM_CODE_LINK_FAILING: ProblemCode.ValueType  # 9
 PROBLEM_CODE_QUORUM_AT_RISK: ProblemCode.ValueType  # 10
 """One more failure stops a cluster of several voters."""
 PROBLEM_CODE_DISK_FULL: ProblemCode.ValueType  # 11
-"""A member has too little disk space."""
+"""A member has too little disk space. Critical if no quorum of voters has space."""
 PROBLEM_CODE_DISK_REJECTS_EVENTS: ProblemCode.ValueType  # 12
-"""Appends are rejected because a member's disk is nearly full."""
+"""A member's disk has no space for events. Critical if no quorum of voters has any."""
 PROBLEM_CODE_DISK_FILLING_UP: ProblemCode.ValueType  # 13
 """A member's disk will soon be full, or too small for a successor to receive the state."""
 PROBLEM_CODE_INDEX_FULL: ProblemCode.ValueType  # 14
@@ -262,6 +288,30 @@ PROBLEM_CODE_ARCHIVE_GAP: ProblemCode.ValueType  # 31
 """No member has the entries that an archive needs next. A notice once it has continued with a new base."""
 PROBLEM_CODE_RESTORE_HOLD: ProblemCode.ValueType  # 35
 """A restored cluster deletes nothing by age. A notice if it only grants no locks yet."""
+PROBLEM_CODE_SLOW_DISK: ProblemCode.ValueType  # 40
+"""A member's syncs take more than half a second."""
+PROBLEM_CODE_FREQUENT_ELECTIONS: ProblemCode.ValueType  # 41
+"""There were more than 5 unplanned elections in 15 minutes."""
+PROBLEM_CODE_NODE_RESTARTING: ProblemCode.ValueType  # 42
+"""A member has restarted more than three times in 30 minutes."""
+PROBLEM_CODE_OVERLOADED: ProblemCode.ValueType  # 43
+"""A member rejects calls because of overload. A warning after 10 minutes."""
+PROBLEM_CODE_INTERNAL_ERRORS: ProblemCode.ValueType  # 44
+"""A member fails calls with internal errors. A warning after 5 minutes."""
+PROBLEM_CODE_INDEX_NEARLY_FULL: ProblemCode.ValueType  # 45
+"""A member's index of keys has over 80 % of its limit. A warning after 15 minutes."""
+PROBLEM_CODE_REPEATED_REPAIRS: ProblemCode.ValueType  # 46
+"""A member has needed three repairs within 7 days."""
+PROBLEM_CODE_SCRUB_OVERDUE: ProblemCode.ValueType  # 47
+"""No scrub has compared a member's state for three intervals. A warning after an hour."""
+PROBLEM_CODE_BACKUP_OVERDUE: ProblemCode.ValueType  # 48
+"""No member has sent a backup for `--backup-max-age`."""
+PROBLEM_CODE_ISSUER_FAILING: ProblemCode.ValueType  # 49
+"""The keys of an issuer of JWTs cannot be fetched. A warning after 10 minutes."""
+PROBLEM_CODE_MIXED_VERSIONS: ProblemCode.ValueType  # 50
+"""The members run different versions. A warning after 6 hours."""
+PROBLEM_CODE_REPLACEMENT_UNFINISHED: ProblemCode.ValueType  # 51
+"""A member's successor has not started. A notice while it catches up."""
 PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: ProblemCode.ValueType  # 101
 """A service has no usable instance."""
 PROBLEM_CODE_GROUP_LAGGING: ProblemCode.ValueType  # 102
@@ -290,6 +340,8 @@ PROBLEM_CODE_SHARD_UNSERVED: ProblemCode.ValueType  # 113
 """A set has shards that no member serves."""
 PROBLEM_CODE_SHARD_LOAD_FAILING: ProblemCode.ValueType  # 114
 """A member of a shard set cannot load shards."""
+PROBLEM_CODE_GROUP_MISSED_EVENTS: ProblemCode.ValueType  # 115
+"""In the last hour, events were removed before a consumer group had settled them."""
 global___ProblemCode = ProblemCode
 
 class _Severity:
@@ -432,6 +484,10 @@ class NodeStatus(google.protobuf.message.Message):
     DISK_EVENTS_MIN_FREE_BYTES_FIELD_NUMBER: builtins.int
     RESTORE_LOCK_WAIT_FIELD_NUMBER: builtins.int
     RESTORE_HOLDS_RETENTION_FIELD_NUMBER: builtins.int
+    CANNOT_APPLY_FIELD_NUMBER: builtins.int
+    OWN_PROBLEMS_FIELD_NUMBER: builtins.int
+    UNPLANNED_ELECTIONS_FIELD_NUMBER: builtins.int
+    BACKUP_TIME_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """The node's id."""
     client_address: builtins.str
@@ -479,9 +535,7 @@ class NodeStatus(google.protobuf.message.Message):
     state_bytes: builtins.int
     """The approximate size of its state, in bytes."""
     replaceable_state_bytes: builtins.int
-    """The largest state that a successor on an empty disk of the same size could receive, in bytes;
-    0 before the first measurement.
-    """
+    """Unused since release 0.2: always 0."""
     disk_min_free_bytes: builtins.int
     """The minimum free space (`--min-free-disk`), in bytes; 0 disables the check."""
     catch_up_needs_bytes: builtins.int
@@ -512,6 +566,10 @@ class NodeStatus(google.protobuf.message.Message):
     """The free space below which appends of events are rejected, in bytes; 0 disables the check."""
     restore_holds_retention: builtins.bool
     """Whether the cluster deletes nothing by age, because it was restored."""
+    cannot_apply: builtins.bool
+    """Whether it has stopped at the entry after `applied_index`; `problem` says why."""
+    unplanned_elections: builtins.int
+    """The elections that this process has started, except for transfers."""
     @property
     def alarms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Alarm.ValueType]:
         """Conditions that need an operator's attention."""
@@ -539,6 +597,14 @@ class NodeStatus(google.protobuf.message.Message):
     @property
     def restore_lock_wait(self) -> google.protobuf.duration_pb2.Duration:
         """How long the cluster still grants no lock after a restore; unset if it grants them."""
+
+    @property
+    def own_problems(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Problem]:
+        """The problems that it has found in its own metrics, without their times."""
+
+    @property
+    def backup_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When a member last sent a complete backup, as far as this node has heard; unset if it knows of none."""
 
     def __init__(
         self,
@@ -585,9 +651,13 @@ class NodeStatus(google.protobuf.message.Message):
         disk_events_min_free_bytes: builtins.int = ...,
         restore_lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
         restore_holds_retention: builtins.bool = ...,
+        cannot_apply: builtins.bool = ...,
+        own_problems: collections.abc.Iterable[global___Problem] | None = ...,
+        unplanned_elections: builtins.int = ...,
+        backup_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump", "restore_lock_wait", b"restore_lock_wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "restore_holds_retention", b"restore_holds_retention", "restore_lock_wait", b"restore_lock_wait", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["backup_time", b"backup_time", "certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump", "restore_lock_wait", b"restore_lock_wait"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "backup_time", b"backup_time", "cannot_apply", b"cannot_apply", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "own_problems", b"own_problems", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "restore_holds_retention", b"restore_holds_retention", "restore_lock_wait", b"restore_lock_wait", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "unplanned_elections", b"unplanned_elections", "version", b"version"]) -> None: ...
 
 global___NodeStatus = NodeStatus
 

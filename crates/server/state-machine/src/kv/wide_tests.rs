@@ -9,7 +9,7 @@ use quorate_proto::{
     command::v1::{Reason, command::Op},
     kv::v1::{RequestOp, TxnRequest, request_op},
 };
-use quorate_store::{MemoryStore, Store as _};
+use quorate_store::MemoryStore;
 
 fn op(op: Op) -> RequestOp {
     let request = match op {
