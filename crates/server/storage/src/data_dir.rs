@@ -80,7 +80,7 @@ struct Inner {
     path: PathBuf,
     identity: Mutex<Identity>,
     disks: Mutex<Disks>,
-    lock: Lock,
+    _lock: Lock,
 }
 
 /// A lock on the directory, released when it is dropped. Closing the file is not enough: a forked
