@@ -43,7 +43,7 @@ impl Replica {
 
     pub(super) fn on_repair(&mut self, now: Instant, event: RepairEvent, jobs: &mut Jobs) {
         // No other member has a base at the snapshot's index.
-        if matches!(event, RepairEvent::Installed { .. }) && !self.has_failed() {
+        if matches!(event, RepairEvent::Installed) && !self.has_failed() {
             self.call_own(now, anchor_request(self.config.raft.id));
         }
         self.repair.handle(context!(self, now), event, &mut jobs.repair);
