@@ -44,7 +44,7 @@ impl CatchUp {
         let mut scene = Recorder::default();
         let mut leader = Service::new();
         let mut follower = empty_machine();
-        let mut snapshot = None;
+        let mut snapshot: Option<(u64, Vec<u8>)> = None;
         for key in 0..self.keys {
             leader.call(0, write(&format!("user/{key}"), Some("old".into())));
         }

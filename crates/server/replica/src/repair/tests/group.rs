@@ -156,7 +156,7 @@ impl Member {
         assert!(loader.finish().unwrap().index.value() >= self.applied(), "no state goes back");
         self.hold.before_install();
         self.machine = Machine::open(Arc::clone(&store), MachineConfig::default()).unwrap();
-        self.events.extend(self.hold.installed(store, true));
+        self.events.extend(self.hold.installed(store));
     }
 
     /// A turn of the replica, and the jobs of the applier and the worker.
