@@ -15,6 +15,7 @@ WRITE_TIMEOUT = 10
 ATTEMPT_TIMEOUT = 7
 RETRY_PAUSE = 0.5
 VALUE_BYTES = 2048
+NO_CLUSTER = "0"
 
 
 class CallFailed(Exception):
@@ -34,6 +35,11 @@ def call(address, path, body, timeout=2):
     if response.status != 200:
         raise CallFailed(text.strip())
     return json.loads(text)
+
+
+def cluster_id_of(answer):
+    """It is `NO_CLUSTER` in Quorate's first moments, and JSON omits a zero."""
+    return answer["header"].get("cluster_id", NO_CLUSTER)
 
 
 def encode(data):
@@ -94,7 +100,7 @@ class Writer:
                 time.sleep(RETRY_PAUSE)
                 continue
             write.seconds = time.monotonic() - write.started
-            write.cluster_id = answer["header"]["cluster_id"]
+            write.cluster_id = cluster_id_of(answer)
             return
 
     def stop(self):

@@ -11,7 +11,7 @@ import threading
 import time
 from contextlib import contextmanager
 
-from client import CallFailed, call, log, pair
+from client import NO_CLUSTER, CallFailed, call, cluster_id_of, log, pair
 
 # As `RestartSec` in deploy/systemd/quorate.service.
 RESTART_SECONDS = 2
@@ -112,7 +112,7 @@ class Node:
             answer = call(self.address, "kv/range", {"key": probe["key"]})
         except CallFailed:
             return False
-        return self.cluster.id in (None, answer["header"]["cluster_id"])
+        return cluster_id_of(answer) == self.cluster.id
 
     def status(self):
         return call(self.address, "maintenance/status", {})
@@ -133,7 +133,7 @@ class Node:
             return True
 
         with stopped([self]):
-            if self.log_folder.is_mount():
+            if subprocess.run(["mountpoint", "--quiet", self.log_folder]).returncode == 0:
                 subprocess.run(["umount", self.log_folder], check=True)
             shutil.rmtree(self.data)
             wait_until(is_replaced, START_TIMEOUT)
@@ -161,12 +161,19 @@ class Cluster:
     def __init__(self, system, name, disks, folder):
         self.system = system
         self.name = name
-        self.id = None
         self.nodes = [Node(self, id, disk, folder / f"{name}-{id}") for id, disk in enumerate(disks, start=1)]
         for node in self.nodes:
             node.start(is_founding=True)
-        assert wait_until(lambda: not self.absent_nodes(), START_TIMEOUT), f"the cluster {name} did not start"
-        self.id = self.nodes[0].status()["header"]["cluster_id"]
+        self.id = wait_until(self.read_id, START_TIMEOUT)
+        assert self.id, f"the cluster {name} was not founded"
+        assert wait_until(lambda: not self.absent_nodes(), START_TIMEOUT), f"the cluster {name} does not serve"
+
+    def read_id(self):
+        try:
+            id = cluster_id_of(self.nodes[0].status())
+        except CallFailed:
+            return None
+        return None if id == NO_CLUSTER else id
 
     def absent_nodes(self):
         return [node for node in self.nodes if not node.serves()]
