@@ -98,9 +98,12 @@ async fn a_script_enables_permissions_and_a_login_works_at_each_node_until_a_new
     let mut backup = pb::maintenance_client::MaintenanceClient::new(root.service());
     let mut parts = backup.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     let mut written = Vec::from_iter((1..=3).flat_map(|id| cluster.log(id).into_bytes()));
+    let mut file = Vec::new();
     while let Some(part) = parts.message().await.unwrap() {
-        written.extend_from_slice(&part.blob);
+        file.extend_from_slice(&part.blob);
     }
+    written.extend(quorate_store::compressed_blocks(&file).flat_map(|(_, block)| block));
+    written.extend(file);
     let written = String::from_utf8_lossy(&written);
     assert!(written.contains("+(password)") && written.contains("login failed"));
     assert!(!written.contains("is.secret") && !written.contains(&token));

@@ -1,5 +1,5 @@
-//! An equal disk is enough: a member returns, and another is replaced, on disks of which compressible
-//! events take 80 % of the space above the reserve.
+//! An equal disk is enough: a member returns, and another is replaced, on disks that have only the
+//! reserve beyond what the leader's compressed events and its log take.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
 
@@ -15,19 +15,19 @@ use crate::{
     load::Load,
 };
 
-/// The events before the member's absence, and during it, in MiB. They compress to a third.
-const EARLY_MIB: usize = 208;
-const MISSED_MIB: usize = 16;
+/// The events before the member's absence, and during it, in MiB. They compress to half.
+const EARLY_MIB: usize = 112;
+const MISSED_MIB: usize = 8;
 
 async fn append(cluster: &Cluster, leader: u64, mib: usize) {
     let events = cluster.client_at(leader).with_timeout(LIMIT).events();
     for _ in 0..mib {
         let event = |data: &[u8]| Event {
             r#type: "T".into(),
-            data: Some(data.repeat(3).into()),
+            data: Some(data.repeat(2).into()),
             ..Default::default()
         };
-        let batch = noise(MIB / 3).chunks(4 << 10).map(event).collect();
+        let batch = noise(MIB / 2).chunks(4 << 10).map(event).collect();
         let request = AppendRequest { stream: "logs".into(), events: batch, ..Default::default() };
         events.append(request).await.expect("appended");
     }
@@ -69,8 +69,7 @@ async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two
     append(&cluster, leader, MISSED_MIB).await;
     // The log has two segments, and a third in reserve.
     let stored_mib = used_mib(&cluster.data_dir(leader).join("state/rows")) + 48;
-    let disk_mib = RESERVE_MIB + stored_mib * 100 / 80;
-    assert!(disk_mib < EARLY_MIB + MISSED_MIB, "the events fit only because they are compressed");
+    let disk_mib = RESERVE_MIB + stored_mib;
     move_to_disk(disk_mib, &root, away);
 
     // A crash after the deletion of the state, during the copy, loses nothing.

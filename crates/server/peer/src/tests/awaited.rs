@@ -18,10 +18,13 @@ async fn throttled() -> [Node; 3] {
     let listeners = [listener(), listener(), listener()];
     let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
     let mut ids = (1..).map(NodeId::new);
-    let nodes = listeners.map(|listener| {
+    let mut nodes = listeners.map(|listener| {
         Node::start_with(directory(ids.next().unwrap(), 1, &addresses), listener, 1, None)
     });
-    nodes[0].transport.send_snapshot(nodes[2].id, snapshot(7));
+    let receiver = nodes[2].id;
+    nodes[0].connected(receiver).await;
+    nodes[1].connected(receiver).await;
+    nodes[0].transport.send_snapshot(receiver, snapshot(7));
     until("a chunk", || counter(&nodes[2], "received_chunks") > 0).await;
     nodes
 }

@@ -165,7 +165,7 @@ async fn proxied_pair() -> (Node, Node, Proxy) {
 #[tokio::test]
 async fn a_stream_that_breaks_leaves_nothing_and_the_next_one_starts_again() {
     let (mut one, two, proxy) = proxied_pair().await;
-    let (broken, gate, content) = gated();
+    let (broken, gate, _) = gated();
     one.transport.send_snapshot(TWO, broken);
     // The last chunk before the gate is held back, because it might be the last of all.
     until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
@@ -173,11 +173,19 @@ async fn a_stream_that_breaks_leaves_nothing_and_the_next_one_starts_again() {
     assert_eq!(snapshot_end(&mut one).await, None);
     gate.open();
     until("the end at the receiver", || !two.transport.shared.incoming.is_busy()).await;
-    let (next, gate, _) = gated();
-    gate.open();
-    one.transport.send_snapshot(TWO, next);
-    assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
-    assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == content);
+    let link = one.transport.shared.link(TWO).expect("it is a peer");
+    // Like the core, this repeats a transfer that fails because the link is not back yet.
+    let repeat = async {
+        loop {
+            until("a connection", || link.control().is_some()).await;
+            one.transport.send_snapshot(TWO, source(50, ["again".into()]));
+            if snapshot_end(&mut one).await.is_some() {
+                return;
+            }
+        }
+    };
+    timeout(DEADLINE, repeat).await.expect("a transfer succeeds");
+    assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == b"again");
 }
 
 /// The core keeps the log after a snapshot until its end is reported.

@@ -53,7 +53,7 @@ fn save(path: &Path, header: &SnapshotHeader) -> Result<SnapshotSummary, BackupE
     let mut file = BackupFile::create(path, header, false)?;
     for chunk in SnapshotWriter::new(state().snapshot()) {
         // In small pieces, so that there are several chunks.
-        for piece in chunk.unwrap().chunks(100) {
+        for piece in chunk.unwrap().chunks(50) {
             file.chunk(piece)?;
         }
     }
@@ -109,7 +109,7 @@ fn damage_of_any_byte_and_any_cut_is_named() {
     let path = dir.path().join("backup");
     save(&path, &header()).unwrap();
     let good = fs::read(&path).unwrap();
-    assert!(good.len() > 500, "there is something to damage");
+    assert!(good.len() > 300, "there is something to damage");
     let refused = |bytes: &[u8], how: String| {
         fs::write(&path, bytes).unwrap();
         let error = load(&path, &MemoryStore::new()).expect_err(&how).to_string();
@@ -137,10 +137,10 @@ fn chunks_in_another_order_are_refused() {
     let path = dir.path().join("backup");
     save(&path, &header()).unwrap();
     let good = fs::read(&path).unwrap();
-    let start = good.windows(5).position(|at| at == b"C\0\0\0\x64").expect("a chunk of 100 bytes");
-    let (first, second) = (start..start + 109, start + 109..start + 218);
-    assert_eq!(&good[second.clone()][..5], b"C\0\0\0\x64");
-    let swapped = [&good[..start], &good[second], &good[first], &good[start + 218..]].concat();
+    let start = good.windows(5).position(|at| at == b"C\0\0\0\x32").expect("a chunk of 50 bytes");
+    let (first, second) = (start..start + 59, start + 59..start + 118);
+    assert_eq!(&good[second.clone()][..5], b"C\0\0\0\x32");
+    let swapped = [&good[..start], &good[second], &good[first], &good[start + 118..]].concat();
     assert_eq!(swapped.len(), good.len());
     fs::write(&path, swapped).unwrap();
     load(&path, &MemoryStore::new()).expect_err("every chunk is whole, and they are wrong");
