@@ -77,7 +77,7 @@ impl Raft {
         step_down: bool,
         ready: &mut Ready,
     ) {
-        let until = self.now.after(self.config.election_timeout_max);
+        let until = self.now.after(self.config.election_timeout_max + self.syncs.catch_up_time());
         let Role::Leader(leading) = &mut self.role else { return };
         let fresh =
             Transfer { target, tickets: Vec::new(), until, step_down, timeout_now_sent: false };
@@ -126,7 +126,7 @@ impl Raft {
         }
     }
 
-    /// Abandons the transfer after an election timeout.
+    /// Abandons the transfer after an election timeout, and the time that slow disks add.
     pub(crate) fn expire_transfer(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(transfer) = leading.transfer.take_if(|transfer| self.now >= transfer.until) else {

@@ -75,6 +75,12 @@ impl SyncTimes {
         write.log.index <= commit && self.commit_time * OUTPACED_FACTOR < now.since(write.began)
     }
 
+    /// How long another member may need to store this leader's last entry: it may have to wait for the
+    /// sync before it.
+    pub(crate) fn catch_up_time(&self) -> Duration {
+        self.commit_time.min(SYNC_MAX) * 2
+    }
+
     /// The election in which this member voted has a winner.
     pub(crate) fn elected(&mut self, now: Instant) {
         self.measured_commit = None;
