@@ -18,7 +18,8 @@ const SOURCES: [&str; 3] =
     ["base/proto/src/lib.rs", "server/state-machine/src", "libs/sql/src/engine/graph.rs"];
 
 /// Tests, and code that applying an entry never runs.
-const EXEMPT: [&str; 7] = ["scrub", "test", "fuzz", "format", "full.rs", "delta", "level"];
+const EXEMPT: [&str; 7] =
+    ["scrub", "test", "fuzz", "format", "snapshot/stream", "snapshot/frames", "level"];
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(path)).expect("the file is readable")
@@ -58,8 +59,9 @@ fn add_constants(facts: &mut BTreeSet<String>, path: &str) {
     if let Ok(folder) = fs::read_dir(format!("{ROOT}/crates/{path}")) {
         for entry in folder {
             let name = entry.expect("it is readable").file_name().display().to_string();
-            if !EXEMPT.iter().any(|word| name.contains(word)) {
-                add_constants(facts, &format!("{path}/{name}"));
+            let child = format!("{path}/{name}");
+            if !EXEMPT.iter().any(|word| child.contains(word)) {
+                add_constants(facts, &child);
             }
         }
         return;
