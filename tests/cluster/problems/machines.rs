@@ -79,14 +79,13 @@ pub(super) async fn keys_fill_the_index() -> Mended {
         puts.send(format!("{number:05}{:500}", ""), "v").await.expect("queued");
     }
     puts.finish().await.expect("written");
-    let measured =
-        async || Some(metric(&case.cluster, 1, "index_bytes")).filter(|bytes| *bytes > MIB);
-    eventually("the size of the index", measured).await;
-    let follow_the_index = async |case: &Case| {
-        let bytes = metric(&case.cluster, 1, "index_bytes");
-        case.configure(&format!("index_memory = {}", bytes / 9 * 10));
-    };
-    case.appears_while(Code::IndexNearlyFull, "1", SUCCEEDS, follow_the_index).await;
+    // The index has its size only once the state is durable.
+    case.cluster.stop(1).await;
+    case.cluster.restart(1).await;
+    case.cluster.wait_until_ready().await;
+    let bytes = metric(&case.cluster, 1, "index_bytes");
+    case.configure(&format!("index_memory = {}", bytes / 9 * 10));
+    case.appears(Code::IndexNearlyFull, "1", SUCCEEDS).await;
     case.configure("index_memory = '1MiB'");
     case.appears(Code::IndexFull, "1", FAILS).await;
     case.follow("settings.toml").await;
