@@ -68,7 +68,7 @@ async fn assert_all_return(mut cluster: Cluster) {
 }
 
 #[tokio::test]
-async fn a_log_that_is_mounted_late_or_a_disk_that_fails_reads_changes_nothing_and_loses_nothing() {
+async fn a_disk_that_is_mounted_late_changes_nothing_and_loses_nothing() {
     let cluster = killed_cluster().await;
     let log = cluster.data_dir(1).join("wal");
     let disk = cluster.data_dir(1).join("unmounted");
@@ -77,7 +77,13 @@ async fn a_log_that_is_mounted_late_or_a_disk_that_fails_reads_changes_nothing_a
     let words = assert_exits_unchanged(&cluster, 1, "missing: the log").await;
     assert!(words.contains("`quorate cluster replace 1`"), "{words}");
     swap(&log, &disk);
+    assert_all_return(cluster).await;
+}
 
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_disk_that_fails_reads_at_the_start_changes_nothing_and_loses_nothing() {
+    let cluster = killed_cluster().await;
     for name in ["wal/0000000000000001.wal", "state/rows"] {
         let file = cluster.data_dir(2).join(name);
         let intact = fs::read(&file).expect("it exists");
