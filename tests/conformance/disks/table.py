@@ -106,7 +106,7 @@ def main():
     cells = selected_cells()
     print_row(["Disk", "On", "Quorate: served", "lost", "commands", "etcd: served", "lost", "commands"])
     print("|---|---|--:|--:|---|--:|--:|---|")
-    pool = ThreadPoolExecutor(int(os.environ.get("DISKS_AT_ONCE", "6")))
+    pool = ThreadPoolExecutor(int(os.environ.get("DISKS_AT_ONCE", "4")))
     try:
         runs = {each: {system: pool.submit(run, each, system) for system in SYSTEMS} for each in cells}
         for each in cells:
