@@ -77,6 +77,14 @@ async fn a_disk_that_is_mounted_late_changes_nothing_and_loses_nothing() {
     let words = assert_exits_unchanged(&cluster, 1, "missing: the log").await;
     assert!(words.contains("`quorate cluster replace 1`"), "{words}");
     swap(&log, &disk);
+
+    // No other member runs, and a state from its own log would later be hidden by the mount.
+    let state = cluster.data_dir(1).join("state");
+    swap(&state, &disk);
+    let words = refused(&cluster, 1, cluster.data_dir(1), &[]).await;
+    assert!(words.contains("missing: the state"), "{words}");
+    assert_eq!(fs::read_dir(&state).expect("it exists").count(), 0);
+    swap(&state, &disk);
     assert_all_return(cluster).await;
 }
 
@@ -118,6 +126,7 @@ async fn a_state_that_is_mounted_late_is_replaced_and_its_return_loses_nothing()
     fs::create_dir(&disk).expect("it can be made");
     swap(&state, &disk);
     cluster.restart(1).await;
+    cluster.wait_until_ready().await;
     cluster.client().with_timeout(LIMIT).kv().set("kept", "1").await.expect("written");
     // The purge cuts the log, so that it no longer reaches the state that returns.
     erase(&cluster).await;

@@ -35,6 +35,12 @@ async fn start_repairing(config: &ValidConfig, metrics: &Metrics) -> Result<Serv
         tracing::warn!(damage = damage.without_advice(), "repaired a small file");
         count_repair(metrics, path, "file");
     }
+    match DataDir::check_state_exists(path) {
+        Err(absent @ quorate_storage::Error::Missing { .. }) => {
+            damaged::replace_state(config, metrics, absent.into()).await?;
+        }
+        checked => checked?,
+    }
     let server = match Server::assemble(config.clone(), metrics).await {
         Err(Error::Node(damage)) if damage.is_lost_state() => {
             damaged::replace_state(config, metrics, damage).await?;

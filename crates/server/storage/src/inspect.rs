@@ -58,6 +58,20 @@ impl DataDir {
         Ok(Some(identity))
     }
 
+    /// Checks that the member in a directory has the file of its state, if it ever had one.
+    ///
+    /// # Errors
+    /// [`Error::Missing`] if the file is absent. If the identity cannot be read.
+    pub fn check_state_exists(path: &Path) -> Result<(), Error> {
+        let file = path.join(STATE_DIRECTORY).join(STATE_FILE);
+        // The state is created before the log.
+        let had_state = Identity::read(path)?.is_some_and(|identity| identity.log_begun);
+        if had_state && !file.exists() {
+            return Err(Error::Missing { what: format!("the state {}", file.display()) });
+        }
+        Ok(())
+    }
+
     /// Checks that this process could write to a directory or create it.
     ///
     /// # Errors

@@ -60,7 +60,9 @@ pub(super) async fn replace_state(
     aside(|| data.check_state_disk())?;
     let log_start = aside(|| data.log_start())?;
     let cause = damage.without_advice();
-    if log_start.is_zero() {
+    // An absent state may only be mounted late. If all members computed theirs beneath the mounts and
+    // then cut their logs, none could continue with the states that return.
+    if log_start.is_zero() && data.has_state() {
         data.switch_state(data.begin_state()?.1)?;
         tracing::warn!(damage = cause, "repaired the state: the log has all entries");
         count_repair(metrics, data.path(), "state_file");
