@@ -261,20 +261,17 @@ fn damage(node: &NodeStatus) -> Option<Problem> {
 fn filling(node: &NodeStatus) -> Option<Problem> {
     let free = node.disk_free_bytes;
     let reserved = node.disk_events_min_free_bytes;
-    let text = if (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free)
-        && reserved > 0
-        && !has(node, Alarm::NoSpace)
-        && !has(node, Alarm::NoSpaceForEvents)
-    {
-        format!(
-            "has {} MiB of free disk space, and appends stop at {} MiB",
+    let is_near =
+        reserved > 0 && (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free);
+    let is_short = has(node, Alarm::NoSpace) || has(node, Alarm::NoSpaceForEvents);
+    (is_near && !is_short).then(|| {
+        let text = format!(
+            "has {} MiB of free disk space, and events must leave {} MiB",
             free >> 20,
             reserved >> 20
-        )
-    } else {
-        return None;
-    };
-    Some(of(node, Code::DiskFillingUp, &text))
+        );
+        of(node, Code::DiskFillingUp, &text)
+    })
 }
 
 fn expiring(node: &NodeStatus, now: LogTime) -> Option<Problem> {
