@@ -187,7 +187,9 @@ pub(super) async fn a_snapshot_needs_an_administrator_and_is_audited(secured: &S
     while let Some(part) = parts.message().await.expect("it continues") {
         bytes.extend_from_slice(&part.blob);
     }
-    assert!(String::from_utf8_lossy(&bytes).contains("SaveSnapshot"));
+    let rows =
+        Vec::from_iter(quorate_store::compressed_blocks(&bytes).flat_map(|(_, block)| block));
+    assert!(String::from_utf8_lossy(&rows).contains("SaveSnapshot"));
 }
 
 pub(super) async fn a_revocation_ends_only_the_watches_that_it_concerns(secured: &Secured) {
