@@ -109,7 +109,7 @@ async fn a_node_whose_committed_log_is_not_the_leaders_stops() {
     eventually("node 1 to stop", ended).await;
     let log = cluster.log(1);
     assert!(log.contains("is committed on this node with term"), "{log}");
-    assert!(log.contains("quorate cluster hash") && log.contains("cluster replace"), "{log}");
+    assert!(log.contains("keep its data directory") && !log.contains("cluster replace"), "{log}");
 }
 
 pub(crate) fn copy(from: &Path, to: &Path) {
