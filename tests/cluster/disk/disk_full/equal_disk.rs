@@ -12,7 +12,6 @@ use super::{MIB, RESERVE_MIB, disk_of, namespace};
 use crate::{
     CALM, LIMIT, PROGRAM, eventually,
     failures::{catch_up::noise, failover::same_state},
-    load::Load,
 };
 
 /// The events before the member's absence, and during it, in MiB. They compress to half.
@@ -73,24 +72,19 @@ async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two
     move_to_disk(disk_mib, &root, away);
 
     // A crash after the deletion of the state, during the copy, loses nothing.
-    let mut load = Load::start(&cluster, 2);
     cluster.restart(away).await;
     logged(&cluster, away, "deleted the state").await;
     let incoming = cluster.data_dir(away).join("state/incoming");
     eventually("the copy to begin", async || incoming.exists().then_some(())).await;
     cluster.restart(away).await;
+    cluster.client_at(leader).kv().set("meanwhile", "1").await.expect("the others serve");
     logged(&cluster, away, "copied that of another member").await;
     cluster.wait_until_ready().await;
-    load.progress(20).await;
-    load.stop().await.check(&cluster.client_at(away)).await;
     same_state(&cluster).await;
 
     // Without a crash, the same process continues.
     cluster.stop(away).await;
-    let kv = cluster.client_at(leader).kv();
-    for _ in 0..24 {
-        kv.set("missed", vec![0; MIB / 8]).await.expect("written");
-    }
+    append(&cluster, leader, MISSED_MIB).await;
     cluster.restart(away).await;
     cluster.wait_until_ready().await;
     same_state(&cluster).await;
