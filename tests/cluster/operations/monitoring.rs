@@ -228,6 +228,7 @@ async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
     let mut script = vec![
         "quorate events groups create billing --stream orders",
         "quorate namespace create shop",
+        "quorate backup save for-the-dashboard.qrb",
     ];
     let entries = RUNBOOK.split("\n### ").filter_map(|entry| entry.split_once('\n'));
     let entries = entries.filter(|(heading, _)| !is_problem(heading));
