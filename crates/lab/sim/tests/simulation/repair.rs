@@ -49,6 +49,8 @@ pub(crate) fn both_damaged(seed: u64) -> Plan {
 pub(crate) fn without_a_common_base(seed: u64) -> Plan {
     let mut plan = short(seed);
     (plan.settings.nodes, plan.settings.retained_log_bytes) = (2, 1_000);
+    // The disk is too full for a base, but the puts continue.
+    plan.settings.event_limits = true;
     plan.faults.push(Timed { at_ms: AT_MS - 1_000, fault: Fault::Short { node: 1, for_ms: 900 } });
     damaged_while_down(plan, 8)
 }
