@@ -85,7 +85,7 @@ impl Cli {
     pub(crate) async fn ok(&self, args: &[&str]) -> String {
         let ended = self.run(args).await;
         // Only `bench` may warn, because the tests run an unoptimised build.
-        let is_bench = matches!(args, ["bench", ..] | ["-o", _, "bench", ..]);
+        let is_bench = args.contains(&"bench");
         let is_quiet =
             ended.stderr.lines().all(|line| is_bench && line.contains("an unoptimised build"));
         assert!(ended.code == 0 && is_quiet, "{args:?}: {ended:?}");

@@ -24,13 +24,13 @@ pub const BUGS: &[Bug] = &[
         text: "An entry of an old term is committed by counting",
         seed: 1,
     },
-    Bug { name: "read-without-quorum", text: "A leader confirms reads alone", seed: 260_003 },
+    Bug { name: "read-without-quorum", text: "A leader confirms reads alone", seed: 7 },
     Bug {
         name: "read-joins-earlier-round",
         text: "A read relies on heartbeats that were sent before it",
         seed: 0,
     },
-    Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 3 },
+    Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 11 },
     Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 3 },
 ];
 
