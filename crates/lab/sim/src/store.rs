@@ -15,8 +15,8 @@ use quorate_state_machine::View;
 use quorate_store::{
     Batch, Checkpoint, Damage, Engine, EngineOptions, Found, MemoryStore, Reader, Replacement, Row,
     Rows, Store, StoreError,
-    files::{Fault, MemoryFiles},
-    scan_readable,
+    files::{Fault, Files as _, MemoryFiles},
+    owner_of, scan_readable,
 };
 use quorate_types::{Incarnation, KeyRange, LogIndex, Rng, lock};
 
@@ -74,7 +74,7 @@ impl DamageSite {
     fn is_survivable(self, bytes: &[u8], how: Rot) -> bool {
         let files = file_with(bytes);
         self.damage(&files, how);
-        Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
+        opens(&files)
     }
 }
 
@@ -162,7 +162,7 @@ impl SimStore {
 
     /// Whether the next process could open the file.
     pub(crate) fn opens(&self) -> bool {
-        self.copy().is_ok()
+        opens(&file_with(&self.files.read(FILE).unwrap_or_default()))
     }
 
     /// Whether a fault has ever damaged the file.
@@ -312,6 +312,12 @@ fn file_with(bytes: &[u8]) -> MemoryFiles {
     let files = MemoryFiles::new();
     files.put(FILE, bytes);
     files
+}
+
+/// Whether a start accepts the file: it first reads the owner, and then opens the engine.
+fn opens(files: &MemoryFiles) -> bool {
+    files.open(FILE).and_then(|file| owner_of(file.as_ref())).is_ok()
+        && Engine::open(files, FILE, EngineOptions::tiny()).is_ok()
 }
 
 fn scan(rows: &dyn Reader) -> Result<Vec<Found>, StoreError> {
