@@ -247,9 +247,11 @@ fn an_erasure_waits_neither_for_an_archiver_that_has_just_stopped_nor_for_its_ba
     simulate(Setup::new(66, 1), async |world: World| {
         let client = world.client();
         world.leader(&[]).await;
-        // The base must not fit into the buffers of its stream.
+        // The base must not fit into the buffers of its stream, even though it is compressed.
+        let mut rng = Rng::new(66);
         for key in 0..24 {
-            client.kv().set(format!("k{key}"), vec![7; 1 << 20]).await.expect("there is a quorum");
+            let noise = Vec::from_iter((0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()));
+            client.kv().set(format!("k{key}"), noise).await.expect("there is a quorum");
         }
         let began = Instant::now();
         soon("the erasure", erase(&client)).await;
