@@ -47,8 +47,8 @@ fn move_to_disk(mib: usize, root: &Path, id: u64) {
     fs::remove_dir_all(old).expect("it is removed");
 }
 
-async fn logged(cluster: &Cluster, id: u64, text: &str) {
-    eventually(text, async || cluster.log(id).contains(text).then_some(())).await;
+async fn logged(cluster: &Cluster, id: u64, text: &str, times: usize) {
+    eventually(text, async || (cluster.log(id).matches(text).count() >= times).then_some(())).await;
 }
 
 #[tokio::test]
@@ -73,12 +73,12 @@ async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two
 
     // A crash after the deletion of the state, during the copy, loses nothing.
     cluster.restart(away).await;
-    logged(&cluster, away, "deleted the state").await;
+    logged(&cluster, away, "deleted the state", 1).await;
     let incoming = cluster.data_dir(away).join("state/incoming");
     eventually("the copy to begin", async || incoming.exists().then_some(())).await;
     cluster.restart(away).await;
     cluster.client_at(leader).kv().set("meanwhile", "1").await.expect("the others serve");
-    logged(&cluster, away, "copied that of another member").await;
+    logged(&cluster, away, "copied that of another member", 1).await;
     cluster.wait_until_ready().await;
     same_state(&cluster).await;
 
@@ -86,12 +86,14 @@ async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two
     cluster.stop(away).await;
     append(&cluster, leader, MISSED_MIB).await;
     cluster.restart(away).await;
+    logged(&cluster, away, "deleted the state", 2).await;
+    logged(&cluster, away, "copied that of another member", 2).await;
     cluster.wait_until_ready().await;
     same_state(&cluster).await;
     assert_eq!(cluster.log(away).matches("deleted the state").count(), 2);
 
     disk_of(disk_mib, &root, "node-4");
     assert_eq!(cluster.replace(away % 3 + 1).await, 4);
-    logged(&cluster, 4, "installed a snapshot").await;
+    logged(&cluster, 4, "installed a snapshot", 1).await;
     same_state(&cluster).await;
 }
