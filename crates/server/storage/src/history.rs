@@ -72,7 +72,8 @@ mod tests {
     #[test]
     fn repairs_count_for_a_week_also_in_a_damaged_file() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (path, day) = (directory.path(), |day| LogTime::ZERO.after(REPAIR_WINDOW / 7 * day));
+        let path = directory.path();
+        let day = |number| LogTime::ZERO.after(REPAIR_WINDOW / 7 * number);
         for number in [10, 12, 16] {
             record_repair(path, day(number)).expect("recorded");
         }
