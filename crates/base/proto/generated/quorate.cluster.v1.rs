@@ -69,7 +69,7 @@ pub struct NodeStatus {
     /// The approximate size of its state, in bytes.
     #[prost(uint64, tag = "33")]
     pub state_bytes: u64,
-    /// Unused since release 0.2: always 0.
+    /// Unused since release 0.3: always 0.
     #[prost(uint64, tag = "34")]
     pub replaceable_state_bytes: u64,
     /// The minimum free space (`--min-free-disk`), in bytes; 0 disables the check.
@@ -1888,7 +1888,7 @@ pub enum ProblemCode {
     DiskFull = 11,
     /// A member's disk has no space for events. Critical if no quorum of voters has any.
     DiskRejectsEvents = 12,
-    /// A member's disk will soon be full, or too small for a successor to receive the state.
+    /// A member's disk will soon be full.
     DiskFillingUp = 13,
     /// A member's index of keys has reached its limit.
     IndexFull = 14,

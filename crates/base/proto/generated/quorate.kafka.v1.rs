@@ -16,7 +16,7 @@ pub struct Topic {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Its id, 16 bytes. Empty if it was stored at feature level 1; its name then determines the id.
+    /// Its id, 16 bytes.
     #[prost(bytes = "bytes", tag = "10")]
     pub id: ::prost::bytes::Bytes,
     /// Whether it began with one partition and has several now, so that partition 0 is the stream `NAME`.

@@ -798,7 +798,7 @@ pub struct InstallSnapshotRequest {
     /// Whether this is the last chunk.
     #[prost(bool, tag = "10")]
     pub done: bool,
-    /// Unused since release 0.2.
+    /// Unused since release 0.3.
     #[prost(uint64, tag = "12")]
     pub snapshot_id: u64,
     /// In the head: the disk space that the rows take at the sender, in bytes.
@@ -844,7 +844,7 @@ pub struct InstallSnapshotResponse {
     /// Whether the snapshot was refused because the receiver has too little disk space.
     #[prost(bool, tag = "110")]
     pub no_space: bool,
-    /// Unused since release 0.2.
+    /// Unused since release 0.3.
     #[prost(bool, tag = "111")]
     pub wants_size: bool,
     /// If it was refused because another snapshot is in progress: the last index of that one.
@@ -864,7 +864,7 @@ impl ::prost::Name for InstallSnapshotResponse {
         "/quorate.raft.v1.InstallSnapshotResponse".into()
     }
 }
-/// Unused since release 0.2, like its response. It requested hashes of rows of the state.
+/// Unused since release 0.3, like its response. It requested hashes of rows of the state.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SummarizeStateRequest {
     /// The sender and the receiver.
@@ -1846,7 +1846,7 @@ pub mod raft_service_client {
                 );
             self.inner.streaming(req, path, codec).await
         }
-        /// Unused since release 0.2: it always fails with UNIMPLEMENTED.
+        /// Unused since release 0.3: it always fails with UNIMPLEMENTED.
         pub async fn summarize_state(
             &mut self,
             request: impl tonic::IntoRequest<super::SummarizeStateRequest>,
@@ -2258,7 +2258,7 @@ pub mod raft_service_server {
             tonic::Response<Self::InstallSnapshotStream>,
             tonic::Status,
         >;
-        /// Unused since release 0.2: it always fails with UNIMPLEMENTED.
+        /// Unused since release 0.3: it always fails with UNIMPLEMENTED.
         async fn summarize_state(
             &self,
             request: tonic::Request<super::SummarizeStateRequest>,

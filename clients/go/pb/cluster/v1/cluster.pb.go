@@ -209,7 +209,7 @@ const (
 	ProblemCode_PROBLEM_CODE_DISK_FULL ProblemCode = 11
 	// A member's disk has no space for events. Critical if no quorum of voters has any.
 	ProblemCode_PROBLEM_CODE_DISK_REJECTS_EVENTS ProblemCode = 12
-	// A member's disk will soon be full, or too small for a successor to receive the state.
+	// A member's disk will soon be full.
 	ProblemCode_PROBLEM_CODE_DISK_FILLING_UP ProblemCode = 13
 	// A member's index of keys has reached its limit.
 	ProblemCode_PROBLEM_CODE_INDEX_FULL ProblemCode = 14
@@ -647,7 +647,7 @@ type NodeStatus struct {
 	DiskFreeBytes uint64 `protobuf:"varint,30,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	// The approximate size of its state, in bytes.
 	StateBytes uint64 `protobuf:"varint,33,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
-	// Unused since release 0.2: always 0.
+	// Unused since release 0.3: always 0.
 	ReplaceableStateBytes uint64 `protobuf:"varint,34,opt,name=replaceable_state_bytes,json=replaceableStateBytes,proto3" json:"replaceable_state_bytes,omitempty"`
 	// The minimum free space (`--min-free-disk`), in bytes; 0 disables the check.
 	DiskMinFreeBytes uint64 `protobuf:"varint,31,opt,name=disk_min_free_bytes,json=diskMinFreeBytes,proto3" json:"disk_min_free_bytes,omitempty"`

@@ -163,7 +163,7 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     PROBLEM_CODE_DISK_REJECTS_EVENTS: _ProblemCode.ValueType  # 12
     """A member's disk has no space for events. Critical if no quorum of voters has any."""
     PROBLEM_CODE_DISK_FILLING_UP: _ProblemCode.ValueType  # 13
-    """A member's disk will soon be full, or too small for a successor to receive the state."""
+    """A member's disk will soon be full."""
     PROBLEM_CODE_INDEX_FULL: _ProblemCode.ValueType  # 14
     """A member's index of keys has reached its limit."""
     PROBLEM_CODE_CANNOT_STORE: _ProblemCode.ValueType  # 15
@@ -269,7 +269,7 @@ PROBLEM_CODE_DISK_FULL: ProblemCode.ValueType  # 11
 PROBLEM_CODE_DISK_REJECTS_EVENTS: ProblemCode.ValueType  # 12
 """A member's disk has no space for events. Critical if no quorum of voters has any."""
 PROBLEM_CODE_DISK_FILLING_UP: ProblemCode.ValueType  # 13
-"""A member's disk will soon be full, or too small for a successor to receive the state."""
+"""A member's disk will soon be full."""
 PROBLEM_CODE_INDEX_FULL: ProblemCode.ValueType  # 14
 """A member's index of keys has reached its limit."""
 PROBLEM_CODE_CANNOT_STORE: ProblemCode.ValueType  # 15
@@ -535,7 +535,7 @@ class NodeStatus(google.protobuf.message.Message):
     state_bytes: builtins.int
     """The approximate size of its state, in bytes."""
     replaceable_state_bytes: builtins.int
-    """Unused since release 0.2: always 0."""
+    """Unused since release 0.3: always 0."""
     disk_min_free_bytes: builtins.int
     """The minimum free space (`--min-free-disk`), in bytes; 0 disables the check."""
     catch_up_needs_bytes: builtins.int

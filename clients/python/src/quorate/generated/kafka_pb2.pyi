@@ -47,7 +47,7 @@ class Topic(google.protobuf.message.Message):
     name: builtins.str
     """Its name: an optional `NAMESPACE/`, then 1 to 249 of `A-Za-z0-9._-`."""
     id: builtins.bytes
-    """Its id, 16 bytes. Empty if it was stored at feature level 1; its name then determines the id."""
+    """Its id, 16 bytes."""
     grown: builtins.bool
     """Whether it began with one partition and has several now, so that partition 0 is the stream `NAME`."""
     @property
