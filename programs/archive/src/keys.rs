@@ -25,7 +25,7 @@ const FINGERPRINT_BYTES: usize = 8;
 #[derive(Args)]
 pub(crate) struct RecipientArgs {
     /// Encrypt for this public key (age1...); repeat it for several
-    #[arg(long, alias = "recipient", env = "QUORATE_ARCHIVE_RECIPIENT", hide_env_values = true)]
+    #[arg(long, env = "QUORATE_ARCHIVE_RECIPIENT", hide_env_values = true)]
     #[arg(value_name = "KEY", value_delimiter = ',')]
     encrypt_to: Vec<String>,
     /// Encrypt for the public keys in this file, one in each line

@@ -314,7 +314,7 @@ impl Manifests<'_> {
             format!("--name={ARCHIVER}"),
         ];
         args.extend(archive.retention.iter().map(|time| format!("--retention={time}")));
-        args.extend(archive.encrypt_to.iter().map(|key| format!("--recipient={key}")));
+        args.extend(archive.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
         let volumes = vec![("admin", ADMIN, secret(&names.admin(), &[ARCHIVE_TOKEN, CA]))];
         let mut pod = self.pod(template, image, args, volumes);
         if let Some(name) = &archive.secret_name {

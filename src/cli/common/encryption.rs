@@ -39,7 +39,7 @@ impl Recipients {
 
     fn command(&self) -> Command {
         let mut command = filter(&self.program, "encrypt");
-        command.args(self.keys.iter().map(|key| format!("--recipient={key}")));
+        command.args(self.keys.iter().map(|key| format!("--encrypt-to={key}")));
         command
     }
 

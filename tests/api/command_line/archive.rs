@@ -38,8 +38,8 @@ async fn an_encrypted_backup_leaves_no_plaintext_and_needs_its_key() {
     let cluster = Cluster::start(1).await;
     let (dir, shell) = (alone(), Shell::new(&cluster.endpoints()));
     let cipher = r#"case "$*" in
-        'encrypt --recipient=good') echo age-encryption.org/v1; base64;;
-        'encrypt --recipient=full') ! grep -q .;;
+        'encrypt --encrypt-to=good') echo age-encryption.org/v1; base64;;
+        'encrypt --encrypt-to=full') ! grep -q .;;
         'decrypt --identity good') tail -n +2 | base64 -d;;
         encrypt*) echo 'error: no public key' >&2; exit 2;;
         *) echo 'error: wrong key' >&2; exit 1;;

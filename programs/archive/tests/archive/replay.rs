@@ -142,7 +142,7 @@ fn a_bad_object_is_named_and_a_wrong_key_leaves_no_file() {
     let rig = Rig::start();
     let recipient = succeed(&mut rig.archive("keygen right.key"));
     succeed(&mut rig.archive("keygen wrong.key"));
-    let archiver = rig.archiver(&format!("--recipient {recipient}"));
+    let archiver = rig.archiver(&format!("--encrypt-to {recipient}"));
     let mut objects = Vec::new();
     for key in ["a", "b", "c"] {
         let before = rig.files("archive/log").len();

@@ -167,7 +167,7 @@ fn a_mistaken_argument_creates_nothing_and_names_the_remedy() {
 fn other_keys_need_a_confirmation_until_the_next_base_and_no_keys_another_url() {
     let rig = Rig::start();
     let [old, new] = ["old.key", "new.key"].map(|file| {
-        format!("--recipient={}", succeed(&mut rig.archive(&format!("keygen {file}"))))
+        format!("--encrypt-to={}", succeed(&mut rig.archive(&format!("keygen {file}"))))
     });
     rig.archiver(&old).stop();
     let mut run = rig.archive(&format!("run {new}"));
