@@ -189,7 +189,9 @@ impl World {
             return self.finish(client, Outcome::Ok(answer));
         }
         let op = answers::op(&call, &request_id);
-        if let (Some(progress), Some(command::Op::Put(_))) = (&mut self.progress, &op) {
+        if let Some(progress) = &mut self.progress
+            && matches!(op, Some(command::Op::Put(_)))
+        {
             self.found = self.found.take().or(progress.put_sent(self.now).err());
         }
         let sequence = self.open_call(node, at, op.as_ref(), &call);
