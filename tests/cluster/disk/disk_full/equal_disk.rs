@@ -1,12 +1,14 @@
 //! An equal disk is enough: a member returns, and another is replaced, on disks that have only the
 //! reserve beyond what the leader's compressed events and its log take.
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Command, time::Duration};
 
 use quorate::{
+    client::Client,
     pb::event::v1::{AppendRequest, Event},
     testing::Cluster,
 };
+use tokio::time::interval;
 
 use super::{MIB, RESERVE_MIB, disk_of, namespace};
 use crate::{
@@ -17,6 +19,8 @@ use crate::{
 /// The events before the member's absence, and during it, in MiB. They compress to half.
 const EARLY_MIB: usize = 112;
 const MISSED_MIB: usize = 8;
+
+const PUT_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn append(cluster: &Cluster, leader: u64, mib: usize) {
     let events = cluster.client_at(leader).with_timeout(LIMIT).events();
@@ -49,6 +53,22 @@ fn move_to_disk(mib: usize, root: &Path, id: u64) {
 
 async fn logged(cluster: &Cluster, id: u64, text: &str, times: usize) {
     eventually(text, async || (cluster.log(id).matches(text).count() >= times).then_some(())).await;
+}
+
+/// Runs `work` while `client` puts keys, none of which may fail.
+async fn under_load<T>(client: Client, work: impl Future<Output = T>) -> T {
+    let kv = client.with_timeout(LIMIT).kv();
+    let load = async {
+        let mut ticks = interval(PUT_INTERVAL);
+        loop {
+            ticks.tick().await;
+            kv.set("load", "1").await.expect("the others serve");
+        }
+    };
+    tokio::select! {
+        output = work => output,
+        never = load => never,
+    }
 }
 
 #[tokio::test]
@@ -85,15 +105,19 @@ async fn a_member_returns_and_another_is_replaced_on_disks_without_space_for_two
     // Without a crash, the same process continues.
     cluster.stop(away).await;
     append(&cluster, leader, MISSED_MIB).await;
-    cluster.restart(away).await;
-    logged(&cluster, away, "deleted the state", 2).await;
-    logged(&cluster, away, "copied that of another member", 2).await;
-    cluster.wait_until_ready().await;
+    under_load(cluster.client_at(leader), async {
+        cluster.restart(away).await;
+        logged(&cluster, away, "deleted the state", 2).await;
+        logged(&cluster, away, "copied that of another member", 2).await;
+        cluster.wait_until_ready().await;
+    })
+    .await;
     same_state(&cluster).await;
     assert_eq!(cluster.log(away).matches("deleted the state").count(), 2);
 
     disk_of(disk_mib, &root, "node-4");
-    assert_eq!(cluster.replace(away % 3 + 1).await, 4);
+    let successor = under_load(cluster.client_at(leader), cluster.replace(away % 3 + 1)).await;
+    assert_eq!(successor, 4);
     logged(&cluster, 4, "installed a snapshot", 1).await;
     same_state(&cluster).await;
 }
