@@ -245,7 +245,8 @@ async fn classify_recovery(cluster: &mut Cluster, damaged: u64, case: &str) -> &
     }
     // A node that has lost its state exits if no other one runs yet. A supervisor would restart it.
     let exits_without_state = async || {
-        let is_serving = page(cluster.admin_address(damaged), "/livez").is_some();
+        let startup = page(cluster.admin_address(damaged), "/startupz");
+        let is_serving = startup.is_some_and(|(code, _)| code == 200);
         let log = cluster.log(damaged);
         let has_ended = log[logged..].lines().any(|line| line.starts_with("error: "));
         (is_serving || has_ended).then(|| log[logged..].contains("no member has provided a state"))

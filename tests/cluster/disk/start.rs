@@ -15,6 +15,7 @@ use crate::{
     disk::{damage::read, directories::refused, erasure::erasure},
     eventually,
     failures::stored_log::metric,
+    page,
 };
 
 const SECRET: &str = "the address of a customer";
@@ -204,9 +205,18 @@ async fn a_member_that_has_lost_its_state_exits_until_one_other_member_provides_
     assert!(words.contains("no member has provided a state"), "{words}");
 
     cluster.restart(2).await;
-    let is_live = async || crate::page(cluster.admin_address(2), "/livez");
+    let is_live = async || page(cluster.admin_address(2), "/livez");
     eventually("the other member to run", is_live).await;
+
+    // A supervisor must not end a copy that takes long.
+    cluster.pause(2);
     cluster.restart(1).await;
+    let admin = cluster.admin_address(1);
+    let (code, _) = eventually("a probe during the copy", async || page(admin, "/livez")).await;
+    assert_eq!(code, 200);
+    let (code, body) = page(admin, "/readyz").expect("it answers");
+    assert!(code == 503 && body.contains("copies the state of another member"), "{body}");
+    cluster.resume(2);
     cluster.wait_until_ready().await;
     assert_eq!(
         cluster.client_at(1).with_timeout(LIMIT).kv().list("kept").await.expect("read").len(),

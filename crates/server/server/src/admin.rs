@@ -30,6 +30,7 @@ use hyper_util::{
 use serde::Serialize;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_stream::StreamExt as _;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tower::ServiceExt as _;
 
@@ -37,7 +38,7 @@ use self::applications::{TotalsMeter, add_names};
 use crate::health::{CHECKS, NodeHealth};
 use quorate_addresses::Readiness;
 use quorate_api::{Api, Principal};
-use quorate_health::Report;
+use quorate_health::{Health, Probe, Report};
 use quorate_metrics::{CONTENT_TYPE, Named};
 use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
@@ -48,7 +49,7 @@ use quorate_replica::Handle;
 use quorate_runtime::{boxed, tcp::TcpListener};
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
-use quorate_types::{Duration, lock};
+use quorate_types::{Duration, NodeId, lock};
 
 /// The most sockets: those that are served, and those that are about to replace them.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -100,6 +101,40 @@ pub(crate) async fn serve(
 ) {
     let hint = format!("its port for clients is {}", health.handle.directory().client_address);
     let pages = router(health).layer(Extension(api));
+    let mut incoming = quorate_net::incoming(listener, options.clone());
+    serve_pages(&mut incoming, &options, pages, &hint).await;
+}
+
+/// Answers the probes of a node that copies a state, until `stop`. It then frees the address.
+///
+/// A copy can take longer than a liveness probe waits, and a restart would begin it again.
+pub(crate) async fn serve_while_copying(
+    listener: TcpListener,
+    options: ListenOptions,
+    node: NodeId,
+    stop: CancellationToken,
+) {
+    const REASON: &str = "this node copies the state of another member";
+    let readiness =
+        Readiness { reason: REASON.to_owned(), node_id: node.value(), ..Readiness::default() };
+    let body = serde_json::to_string(&readiness).expect("plain fields become JSON") + "\n";
+    let unavailable =
+        (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "application/json")], body);
+    let pages = Router::new()
+        .route("/livez", get(Health::new().report(Probe::Liveness)))
+        .fallback(unavailable);
+    let mut incoming = quorate_net::incoming(listener, options.clone());
+    stop.run_until_cancelled(serve_pages(&mut incoming, &options, pages, REASON)).await;
+    incoming.close().await;
+}
+
+/// Serves each connection. A gRPC client gets an error that ends with `hint`.
+async fn serve_pages(
+    incoming: &mut quorate_net::Incoming,
+    options: &ListenOptions,
+    pages: Router,
+    hint: &str,
+) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
@@ -122,7 +157,6 @@ pub(crate) async fn serve(
             }
         }
     };
-    let mut incoming = quorate_net::incoming(listener, options);
     let mut served = JoinSet::new();
     while let Some(Ok(connection)) = incoming.next().await {
         while served.try_join_next().is_some() {}

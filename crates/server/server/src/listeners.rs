@@ -10,7 +10,8 @@ use tonic::{Status, service::Routes};
 use crate::{Addresses, Error, ValidConfig, admin, discovery, join::advertised};
 use quorate_api::Api;
 use quorate_health::Health;
-use quorate_net::{ConnectionLimits, ListenOptions, Pool, Tls};
+use quorate_metrics::Metrics;
+use quorate_net::{ConnectionLimits, ConnectionMemory, ListenOptions, Pool, Tls};
 use quorate_peer::{PeerRoutes, PeerTransport};
 use quorate_proto::cluster::v1::Listener;
 use quorate_runtime::tcp::TcpListener;
@@ -73,6 +74,21 @@ pub(crate) fn options(
         options("admin", Pool::for_anyone(admin::CONNECTIONS_MAX, memory), admin),
         options("dns", Pool::for_anyone(discovery::DNS_CONNECTIONS_MAX, memory), &None),
     ]
+}
+
+/// The options of the admin listener of a node that has not started yet.
+pub(crate) fn admin_options_while_copying(
+    config: &ValidConfig,
+    metrics: &Metrics,
+    tls: Option<Arc<Tls>>,
+) -> ListenOptions {
+    ListenOptions {
+        listener: "admin",
+        pool: Pool::for_anyone(admin::CONNECTIONS_MAX, &ConnectionMemory::unlimited()),
+        handshake_timeout: config.connections.handshake_timeout,
+        tls,
+        meter: Arc::new(metrics.clone()),
+    }
 }
 
 /// The routes for peers, with health and reflection. The health service only reports that the

@@ -27,11 +27,14 @@ pub(crate) fn started(health: &Health) -> Option<AbortOnDropHandle<()>> {
         health.add("memory", Memory::new(MEMORY_PERCENT), options.optional()).expect("it is new");
     }
     notify(NotifyState::Ready);
+    reset_watchdog_while_live(health.clone())
+}
 
+/// Starts a task that resets the watchdog while `health` is live; `None` without a watchdog.
+pub(crate) fn reset_watchdog_while_live(health: Health) -> Option<AbortOnDropHandle<()>> {
     let watchdog_timeout = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())?;
     let mut ticks = interval(watchdog_timeout / 2);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let health = health.clone();
     Some(AbortOnDropHandle::new(tokio::spawn(boxed(async move {
         loop {
             ticks.tick().await;

@@ -89,14 +89,28 @@ pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
             pool.sweep();
         }
     });
-    Incoming { ready, _tasks: [accept, admit, sweep].map(AbortOnDropHandle::new) }
+    Incoming {
+        ready,
+        accept: AbortOnDropHandle::new(accept),
+        _tasks: [admit, sweep].map(AbortOnDropHandle::new),
+    }
 }
 
 /// The accepted connections of a listener.
 #[derive(Debug)]
 pub struct Incoming {
     ready: mpsc::Receiver<Connection>,
-    _tasks: [AbortOnDropHandle<()>; 3],
+    /// The task that owns the socket.
+    accept: AbortOnDropHandle<()>,
+    _tasks: [AbortOnDropHandle<()>; 2],
+}
+
+impl Incoming {
+    /// Closes the listener. Unlike after a drop, its address can be bound again at once.
+    pub async fn close(self) {
+        self.accept.abort();
+        let _cancelled = self.accept.await;
+    }
 }
 
 impl Stream for Incoming {

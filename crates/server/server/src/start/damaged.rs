@@ -5,14 +5,16 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use tokio::time::timeout;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{Error, ValidConfig, auth::Certificates};
+use crate::{Error, ValidConfig, admin, auth::Certificates, listeners, supervisor};
+use quorate_health::Health;
 use quorate_metrics::Metrics;
-use quorate_net::Tls;
+use quorate_net::{ListenOptions, Tls};
 use quorate_peer::{connect, text};
 use quorate_proto::raft::v1::{CopyStateRequest, Identity, raft_service_client::RaftServiceClient};
-use quorate_runtime::{Clock, aside};
+use quorate_runtime::{Clock, aside, boxed};
 use quorate_storage::{
     Bootstrap, DataDir, IncomingState, KnownMembers, LoadError, recent_repairs, record_repair,
 };
@@ -73,20 +75,43 @@ pub(super) async fn replace_state(
         return Err(Error::Files { cause, node: data.identity().node_id });
     }
     tracing::warn!(damage = cause, "cannot start: asking the other members for a state");
-    let tls = Certificates::read(config)?.peer;
-    let mut reasons = Vec::new();
-    for address in &members {
-        match ask(&data, log_start, address, tls.as_ref(), config.given.min_free_disk).await {
-            Ok(()) => {
-                tracing::warn!(from = address, "repaired the state: copied that of another member");
-                count_repair(metrics, data.path(), "state_file");
-                return Ok(());
+    let certificates = Certificates::read(config)?;
+    let tls = certificates.peer.as_ref();
+    let copy = async {
+        let mut reasons = Vec::new();
+        for address in &members {
+            match ask(&data, log_start, address, tls, config.given.min_free_disk).await {
+                Ok(()) => return Ok(address),
+                Err(Failure::Fatal(error)) => return Err(error),
+                Err(Failure::Transient(reason)) => reasons.push(format!("{address}: {reason}")),
             }
-            Err(Failure::Fatal(error)) => return Err(error),
-            Err(Failure::Transient(reason)) => reasons.push(format!("{address}: {reason}")),
         }
-    }
-    Err(Error::NoState { cause, reasons })
+        Err(Error::NoState { cause, reasons })
+    };
+    let options = listeners::admin_options_while_copying(config, metrics, certificates.admin);
+    let source = stay_live(config, options, data.identity().node_id, copy).await?;
+    tracing::warn!(from = source, "repaired the state: copied that of another member");
+    count_repair(metrics, data.path(), "state_file");
+    Ok(())
+}
+
+/// Answers the probes and resets systemd's watchdog during `copy`, so that no supervisor ends it.
+async fn stay_live<T>(
+    config: &ValidConfig,
+    options: ListenOptions,
+    node: NodeId,
+    copy: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let _watchdog = supervisor::reset_watchdog_while_live(Health::new());
+    let (listener, _) = listeners::bind(config.admin_listen).await?;
+    let stop = CancellationToken::new();
+    let probes = admin::serve_while_copying(listener, options, node, stop.clone());
+    // The copy blocks its own task while it writes.
+    let probes = AbortOnDropHandle::new(tokio::spawn(boxed(probes)));
+    let copied = copy.await;
+    stop.cancel();
+    probes.await.map_err(|error| Error::Start(error.to_string()))?;
+    copied
 }
 
 /// Counts a repair of the data directory at `path`, also in that directory.
