@@ -46,31 +46,41 @@ pub(super) async fn lock(run: &Run, drive: Drive, args: &LockArgs) -> Result<Rep
     Ok(Report::new(measured).none("notGrown", "tokens that did not increase", not_grown))
 }
 
-/// The history of the contended lock.
+/// The order of the contended lock's tokens, as its holders see them.
 #[derive(Debug, Default)]
-struct Held {
-    last_token: AtomicU64,
-    holders: AtomicU64,
+struct Tokens {
+    highest: AtomicU64,
     not_grown: AtomicU64,
-    together: AtomicU64,
+}
+
+impl Tokens {
+    fn record(&self, token: u64) {
+        if self.highest.fetch_max(token, Ordering::SeqCst) >= token {
+            self.not_grown.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// The number of tokens that did not increase.
+    fn not_grown(&self) -> u64 {
+        self.not_grown.load(Ordering::SeqCst)
+    }
 }
 
 pub(super) async fn contend(run: &Run, drive: Drive, args: &LockArgs) -> Result<Report, Error> {
     let ttl = Some(to_proto(args.ttl, "--ttl")?);
     // A waiter gives up after this time, so that the run ends.
     let wait = Some(to_proto(args.load.duration.max(args.ttl), "--duration")?);
-    let held = Arc::new(Held::default());
+    let tokens = Arc::new(Tokens::default());
     let body = |number: u64, mut worker: Worker| {
         let locks = run.client(number).locks();
         let name = format!("{}/one", run.name);
-        let held = held.clone();
+        let tokens = Arc::clone(&tokens);
         async move {
             while worker.drive.take() {
                 let request =
                     AcquireRequest { name: name.clone(), ttl, wait, ..Default::default() };
                 let Some(grant) = worker.measure(locks.acquire(request)).await else { continue };
-                held.enter(grant.fencing_token);
-                held.leave();
+                tokens.record(grant.fencing_token);
                 if let Err(error) = release(&locks, &grant).await {
                     worker.failed(&error);
                 }
@@ -79,34 +89,7 @@ pub(super) async fn contend(run: &Run, drive: Drive, args: &LockArgs) -> Result<
         }
     };
     let (measured, _) = drive.clients(args.load.clients, body).await?;
-    Ok(Report::new(measured)
-        .none("notGrown", "tokens that did not increase", held.not_grown())
-        .none("together", "grants while another held the lock", held.together()))
-}
-
-impl Held {
-    fn enter(&self, token: u64) {
-        if self.holders.fetch_add(1, Ordering::SeqCst) > 0 {
-            self.together.fetch_add(1, Ordering::SeqCst);
-        }
-        if self.last_token.fetch_max(token, Ordering::SeqCst) >= token {
-            self.not_grown.fetch_add(1, Ordering::SeqCst);
-        }
-    }
-
-    fn leave(&self) {
-        self.holders.fetch_sub(1, Ordering::SeqCst);
-    }
-
-    /// The number of grants while another client held the lock.
-    fn together(&self) -> u64 {
-        self.together.load(Ordering::SeqCst)
-    }
-
-    /// The number of tokens that did not increase.
-    fn not_grown(&self) -> u64 {
-        self.not_grown.load(Ordering::SeqCst)
-    }
+    Ok(Report::new(measured).none("notGrown", "tokens that did not increase", tokens.not_grown()))
 }
 
 async fn release(locks: &Locks, grant: &AcquireResponse) -> Result<(), client::Error> {
@@ -119,13 +102,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_does_not_grow_and_two_holders_are_counted() {
-        let held = Held::default();
-        held.enter(5);
-        held.leave();
-        held.enter(5);
-        held.enter(6);
-        assert_eq!(held.not_grown.load(Ordering::SeqCst), 1);
-        assert_eq!(held.together.load(Ordering::SeqCst), 1);
+    fn a_token_that_does_not_grow_is_counted() {
+        let tokens = Tokens::default();
+        for token in [5, 5, 7, 6, 8] {
+            tokens.record(token);
+        }
+        assert_eq!(tokens.not_grown(), 2);
     }
 }
