@@ -17,7 +17,7 @@ use tokio::{
 };
 
 thread_local! {
-    /// Set by [`step_aside`] for the [`may_step_aside`] that polls it.
+    /// Set by [`request_offload`] for the [`with_offload`] that polls it.
     static OFFLOAD_REQUESTED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -34,31 +34,39 @@ pub fn aside<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Announces that the next poll of this task may take long. Return the result from the current poll.
-pub fn step_aside<T>(context: &Context<'_>) -> Poll<T> {
+pub fn request_offload<T>(context: &Context<'_>) -> Poll<T> {
     OFFLOAD_REQUESTED.set(true);
     context.waker().wake_by_ref();
     Poll::Pending
 }
 
-/// Runs a future. The poll after each of its [`step_aside`] runs [`aside`].
-pub async fn may_step_aside<F: Future + Unpin>(mut future: F) -> F::Output {
-    // `None` if the future has stepped aside.
+/// Why a future has stopped running.
+enum Pause<T> {
+    Finished(T),
+    OffloadRequested,
+}
+
+/// Runs a future. Whenever it calls [`request_offload`], its next poll runs in [`aside`].
+pub async fn with_offload<F: Future + Unpin>(mut future: F) -> F::Output {
     let mut poll = |context: &mut Context<'_>| {
         OFFLOAD_REQUESTED.set(false);
         match Pin::new(&mut future).poll(context) {
-            Poll::Pending if OFFLOAD_REQUESTED.take() => Poll::Ready(None),
-            polled => polled.map(Some),
+            Poll::Ready(output) => Poll::Ready(Pause::Finished(output)),
+            Poll::Pending if OFFLOAD_REQUESTED.take() => Poll::Ready(Pause::OffloadRequested),
+            Poll::Pending => Poll::Pending,
         }
     };
-    let mut polled = Poll::Pending;
+    let mut pause = poll_fn(&mut poll).await;
     loop {
-        polled = match polled {
-            Poll::Pending => Poll::Ready(poll_fn(&mut poll).await),
-            Poll::Ready(Some(output)) => return output,
-            Poll::Ready(None) => {
-                let _turn = OFFLOAD_PERMIT.acquire().await;
-                poll_fn(|context| Poll::Ready(aside(|| poll(context)))).await
-            }
+        if let Pause::Finished(output) = pause {
+            return output;
+        }
+        let permit = OFFLOAD_PERMIT.acquire().await;
+        let offloaded = poll_fn(|context| Poll::Ready(aside(|| poll(context)))).await;
+        drop(permit);
+        pause = match offloaded {
+            Poll::Ready(pause) => pause,
+            Poll::Pending => poll_fn(&mut poll).await,
         };
     }
 }
@@ -69,12 +77,12 @@ mod tests {
 
     use super::*;
 
-    /// Steps aside twice, and each time blocks until another task has run.
+    /// Requests an offload twice, and each time blocks until another task has run.
     async fn blocking_twice() {
         for _ in 0..2 {
             let mut stepped = false;
             poll_fn(|context| match std::mem::replace(&mut stepped, true) {
-                false => step_aside(context),
+                false => request_offload(context),
                 true => Poll::Ready(()),
             })
             .await;
@@ -86,6 +94,6 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_of_the_only_worker_run_during_a_poll_aside() {
-        tokio::spawn(may_step_aside(Box::pin(blocking_twice()))).await.expect("it ends");
+        tokio::spawn(with_offload(Box::pin(blocking_twice()))).await.expect("it ends");
     }
 }

@@ -21,7 +21,7 @@ pub mod tcp;
 #[cfg(target_os = "wasi")]
 mod wasi;
 
-pub use aside::{aside, may_step_aside, step_aside};
+pub use aside::{aside, request_offload, with_offload};
 pub use background::Background;
 pub use clock::Clock;
 pub use dedicated::Dedicated;

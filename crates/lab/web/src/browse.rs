@@ -23,7 +23,7 @@ use quorate_client::{Client, Error};
 use quorate_proto::{
     auth::v1::StatusRequest,
     event::v1::{ReadRequest, ReadResponse, RecordedEvent},
-    kv::v1::{KeyValue, RangeRequest},
+    kv::v1::{KeyValue, RangeRequest, RangeResponse},
 };
 use quorate_types::KeyRange;
 
@@ -40,10 +40,16 @@ const PREVIEW_BYTES: usize = 256;
 const SEARCH_LIMIT: Duration = Duration::from_secs(2);
 const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 
+/// The smallest key.
+const FIRST_KEY: &[u8] = &[0];
+
+/// The end of a range that has none.
+const NO_END: &[u8] = &[0];
+
 /// Requests the keys with a prefix. Bytes are in base64.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Folder {
+pub(crate) struct FolderRequest {
     prefix: String,
     /// The `next` of the page before.
     from: String,
@@ -55,27 +61,89 @@ pub(crate) struct Folder {
 
 enum Entry {
     Folder(Vec<u8>),
-    /// With the size of its value, once that is read.
-    Key(KeyValue, Option<usize>),
+    Key {
+        kv: KeyValue,
+        /// `None` until the value is read.
+        value_size: Option<usize>,
+    },
 }
 
-impl Folder {
+/// A page of a folder that is being filled.
+struct Page {
+    prefix_length: usize,
+    flat: bool,
+    limit: usize,
+    entries: Vec<Entry>,
+    read_bytes: usize,
+}
+
+/// Where a listing continues after one response.
+enum Next {
+    Call(Vec<u8>),
+    Page(Vec<u8>),
+    End,
+}
+
+impl Page {
+    /// Adds the entries of a response, as far as they fit.
+    fn add(&mut self, response: RangeResponse) -> Next {
+        // Earlier responses count, so that the first one is used however large it is.
+        let is_budget_spent = self.read_bytes >= PAGE_BYTES_MAX;
+        self.read_bytes += response.encoded_len();
+        let mut folder = None::<KeyRange>;
+        for kv in response.kvs {
+            if folder.as_ref().is_some_and(|folder| folder.contains(&kv.key)) {
+                continue;
+            }
+            if self.entries.len() == self.limit || is_budget_spent {
+                return Next::Page(kv.key.to_vec());
+            }
+            let slash = kv.key.iter().skip(self.prefix_length).position(|byte| *byte == b'/');
+            if let Some(slash) = slash
+                && !self.flat
+            {
+                let name = kv.key[..=self.prefix_length + slash].to_vec();
+                folder = Some(KeyRange::prefix(&name));
+                self.entries.push(Entry::Folder(name));
+            } else {
+                self.entries.push(Entry::Key { kv, value_size: None });
+            }
+        }
+        if !response.more {
+            return Next::End;
+        }
+        match folder {
+            Some(folder) if folder.contains(&response.next_key) => {
+                folder.end.map_or(Next::End, |end| Next::Call(end.to_vec()))
+            }
+            _ => Next::Call(response.next_key.to_vec()),
+        }
+    }
+}
+
+impl FolderRequest {
     /// Returns `{entries, next, revision}`. All keys that are equal up to a `/` after the prefix are one
     /// entry, and the next call begins behind them. So a page takes at most two calls for each entry.
     pub(crate) async fn read(self, client: &Client) -> Result<Value, Failure> {
         let bytes = |text: &str| BASE64_STANDARD.decode(text).map_err(Failure::invalid);
         let prefix = bytes(&self.prefix)?;
-        let limit = page_size(self.limit);
         let range = KeyRange::prefix(&prefix);
-        let mut next = Some(prefix.clone().max(bytes(&self.from)?).max(vec![0]));
-        let mut entries = Vec::new();
-        let mut read_bytes = 0;
+        let mut page = Page {
+            prefix_length: prefix.len(),
+            flat: self.flat,
+            limit: page_size(self.limit),
+            entries: Vec::new(),
+            read_bytes: 0,
+        };
+        let mut next = Next::Call(prefix.clone().max(bytes(&self.from)?).max(FIRST_KEY.to_vec()));
         let mut revision = 0;
-        'page: while let Some(from) = next.take().filter(|from| range.contains(from)) {
+        while let Next::Call(from) = &next
+            && range.contains(from)
+        {
             let request = RangeRequest {
-                key: from.into(),
-                range_end: range.end.clone().unwrap_or_else(|| vec![0].into()),
-                limit: (limit + 1 - entries.len()) as u64,
+                key: from.clone().into(),
+                range_end: range.end.clone().unwrap_or_else(|| NO_END.into()),
+                limit: (page.limit + 1 - page.entries.len()) as u64,
                 stale: self.stale,
                 keys_only: true,
                 ..Default::default()
@@ -86,38 +154,15 @@ impl Folder {
                 }
                 response => response?,
             };
-            let is_large = read_bytes >= PAGE_BYTES_MAX;
-            read_bytes += response.encoded_len();
             revision = response.revision;
-            next = response.more.then(|| response.next_key.to_vec());
-            let mut folder = None::<KeyRange>;
-            for kv in response.kvs {
-                if folder.as_ref().is_some_and(|folder| folder.contains(&kv.key)) {
-                    continue;
-                } else if entries.len() == limit || is_large {
-                    next = Some(kv.key.to_vec());
-                    break 'page;
-                }
-                let slash = kv.key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
-                if let Some(slash) = slash
-                    && !self.flat
-                {
-                    let name = kv.key[..=prefix.len() + slash].to_vec();
-                    folder = Some(KeyRange::prefix(&name));
-                    entries.push(Entry::Folder(name));
-                } else {
-                    entries.push(Entry::Key(kv, None));
-                }
-            }
-            if let Some(folder) = folder
-                && next.as_ref().is_some_and(|next| folder.contains(next))
-            {
-                next = folder.end.map(|end| end.to_vec());
-            }
+            next = page.add(response);
         }
-        self.read_values(client, &mut entries).await?;
-        let entries = Vec::from_iter(entries.iter().map(Entry::to_json));
-        let next = next.map(|next| BASE64_STANDARD.encode(next));
+        self.read_values(client, &mut page.entries).await?;
+        let entries = Vec::from_iter(page.entries.iter().map(Entry::to_json));
+        let next = match next {
+            Next::Page(key) => Some(BASE64_STANDARD.encode(key)),
+            Next::Call(_) | Next::End => None,
+        };
         Ok(json!({ "entries": entries, "next": next, "revision": revision.to_string() }))
     }
 
@@ -126,7 +171,8 @@ impl Folder {
     async fn read_values(&self, client: &Client, entries: &mut [Entry]) -> Result<(), Failure> {
         let mut read_bytes = 0;
         for run in entries.split_mut(|entry| matches!(entry, Entry::Folder(_))) {
-            let (Some(Entry::Key(first, _)), Some(Entry::Key(last, _))) = (run.first(), run.last())
+            let (Some(Entry::Key { kv: first, .. }), Some(Entry::Key { kv: last, .. })) =
+                (run.first(), run.last())
             else {
                 continue;
             };
@@ -139,11 +185,11 @@ impl Folder {
             };
             let response = client.kv().range(request).await?;
             for entry in run {
-                if let Entry::Key(kv, size) = entry
+                if let Entry::Key { kv, value_size } = entry
                     && let Some(found) = response.kvs.iter().find(|found| found.key == kv.key)
                 {
                     *kv = found.clone();
-                    *size = Some(found.value.len());
+                    *value_size = Some(found.value.len());
                 }
             }
             read_bytes += response.encoded_len();
@@ -170,11 +216,11 @@ impl Entry {
             Self::Folder(name) => {
                 return json!({ "key": BASE64_STANDARD.encode(name), "folder": true });
             }
-            Self::Key(kv, size) => (kv, size),
+            Self::Key { kv, value_size } => (kv, value_size),
         };
         let mut end = kv.value.len().min(PREVIEW_BYTES);
         // Half a character would make a text look binary.
-        while end > PREVIEW_BYTES - 3 && kv.value.get(end).is_some_and(|byte| byte >> 6 == 0b10) {
+        while end > PREVIEW_BYTES - 3 && kv.value.get(end).is_some_and(is_utf8_continuation) {
             end -= 1;
         }
         json!({
@@ -185,6 +231,10 @@ impl Entry {
             "modRevision": kv.mod_revision.to_string(),
         })
     }
+}
+
+fn is_utf8_continuation(byte: &u8) -> bool {
+    byte >> 6 == 0b10
 }
 
 fn page_size(limit: usize) -> usize {

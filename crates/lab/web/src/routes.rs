@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{
     answer::{Answer, Failure, JSON, Json, Slots, holding, reply},
     assets,
-    browse::{self, Folder},
+    browse::{self, FolderRequest},
     changes::{self, Permit},
     gateway,
     jobs::Jobs,
@@ -222,7 +222,11 @@ async fn rpc(
     Ok(holding(slot, JSON, gateway::call(&client, tail(&uri), body).await?))
 }
 
-async fn folder(cluster: State<Arc<Cluster>>, viewer: Viewer, Json(body): Json<Folder>) -> Answer {
+async fn folder(
+    cluster: State<Arc<Cluster>>,
+    viewer: Viewer,
+    Json(body): Json<FolderRequest>,
+) -> Answer {
     let slot = cluster.reads.take()?;
     let page = body.read(&viewer.client(&cluster.client)).await?;
     Ok(holding(slot, JSON, page.to_string().into_bytes()))

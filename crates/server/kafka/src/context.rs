@@ -13,7 +13,7 @@ use crate::{
 use quorate_api::{Api, Call, Memory, Refusal};
 use quorate_net::Caller;
 use quorate_proto::is_legal_topic;
-use quorate_runtime::step_aside;
+use quorate_runtime::request_offload;
 
 /// The length of the longest name of a topic or a group, without the namespace, in bytes.
 const NAME_BYTES_MAX: usize = 249;
@@ -28,7 +28,7 @@ pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + S
 
 /// If the work up to the task's next pause is long, lets another thread run the other tasks meanwhile.
 pub(crate) async fn offload_if(mut is_long: bool) {
-    poll_fn(|task| if take(&mut is_long) { step_aside(task) } else { Poll::Ready(()) }).await;
+    poll_fn(|task| if take(&mut is_long) { request_offload(task) } else { Poll::Ready(()) }).await;
 }
 
 /// How a request refers to a topic. Its response does the same.

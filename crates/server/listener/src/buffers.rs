@@ -213,7 +213,7 @@ impl HttpBody for Incoming {
         // The handler of a unary call runs at the end of the body.
         if decodes || (self.large && messages.is_none()) {
             self.delayed = Some(messages);
-            return quorate_runtime::step_aside(context);
+            return quorate_runtime::request_offload(context);
         }
         frame(messages)
     }

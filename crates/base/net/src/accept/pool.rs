@@ -43,11 +43,14 @@ const CLOSE_GRACE: Duration = Duration::from_secs(2);
 /// How long a new connection waits for the socket of the one that makes way.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long new connections wait for the logins of earlier ones: at first, and in addition for each login
-/// and each sweep without a crowd. So callers that never log in delay others by a tenth of the time.
+/// New connections wait for the logins of earlier ones, and a token bucket of time limits that.
+/// This is its capacity.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
+/// What each successful login adds to the bucket.
 const QUEUE_TIME_PER_LOGIN: Duration = Duration::from_millis(10);
+/// What each sweep without a crowd adds. So callers that never log in delay others by a tenth of the time.
 const QUEUE_TIME_PER_SWEEP: Duration = Duration::from_millis(100);
+/// What one wait takes from the bucket.
 pub(crate) const QUEUE_STEP: Duration = Duration::from_millis(5);
 
 /// The reserve for connections that have asked for the node's health.
@@ -90,20 +93,34 @@ pub struct Pool {
     pub(crate) freeing: Arc<Freeing>,
     evictions: AtomicUsize,
     clock: Clock,
-    lines: LogLimit,
+    log_limit: LogLimit,
 }
 
 #[derive(Debug)]
 struct State {
     members: BTreeMap<u64, Member>,
-    /// By [`Class`].
-    budgets: [Budget; 3],
-    /// Each with whether its quota is for connections in a budget.
-    stalls: [(Stalls, bool); 3],
+    budgets: Budgets,
+    stall_checks: [StallCheck; 3],
     /// How much longer new connections may wait for logins.
     queue_time: Duration,
     next_id: u64,
     swept_at: Instant,
+}
+
+/// The budget of each [`Class`].
+#[derive(Debug)]
+struct Budgets {
+    unknown: Budget,
+    probe: Budget,
+    guest: Budget,
+}
+
+/// Finds the connections that are stalled on one quota of memory.
+#[derive(Debug)]
+struct StallCheck {
+    stalls: Stalls,
+    /// Whether the connections in a budget use this quota, or else all others.
+    is_for_budgeted: bool,
 }
 
 #[derive(Debug)]
@@ -158,12 +175,18 @@ impl Pool {
     fn new(audience: Audience, max: usize, budget: Size, memory: &Arc<ConnectionMemory>) -> Self {
         let probes =
             Size { connections: PROBES_MAX.connections.min(max / 16), bytes: PROBES_MAX.bytes };
-        let quotas =
-            [(&memory.bytes, false), (&memory.queued, false), (&memory.guests_queued, true)];
         let state = State {
             members: BTreeMap::new(),
-            budgets: [budget, probes, budget].map(Budget::new),
-            stalls: quotas.map(|(quota, is_budgeted)| (Stalls::new(quota), is_budgeted)),
+            budgets: Budgets {
+                unknown: Budget::new(budget),
+                probe: Budget::new(probes),
+                guest: Budget::new(budget),
+            },
+            stall_checks: [
+                StallCheck { stalls: Stalls::new(&memory.bytes), is_for_budgeted: false },
+                StallCheck { stalls: Stalls::new(&memory.queued), is_for_budgeted: false },
+                StallCheck { stalls: Stalls::new(&memory.guests_queued), is_for_budgeted: true },
+            ],
             queue_time: QUEUE_TIME_MAX,
             next_id: 0,
             swept_at: Instant::now(),
@@ -179,7 +202,7 @@ impl Pool {
             freeing: Freeing::new(budget.bytes / 8),
             evictions: AtomicUsize::new(0),
             clock: Clock::start(),
-            lines: LogLimit::new(1, 5),
+            log_limit: LogLimit::new(1, 5),
         }
     }
 
@@ -195,7 +218,7 @@ impl Pool {
 
     fn take_queue_step(&self, source: Source) -> bool {
         let mut state = lock(&self.state);
-        let budget = &state.budgets[Class::Unknown as usize];
+        let budget = &state.budgets.unknown;
         if state.queue_time < QUEUE_STEP || !budget.is_crowded_for(source) {
             return false;
         }
@@ -205,7 +228,7 @@ impl Pool {
 
     /// Whether another source is above its share of the budget, so that this one goes first.
     pub(crate) fn has_priority(&self, source: Source) -> bool {
-        lock(&self.state).budgets[Class::Unknown as usize].larger(source).is_some()
+        lock(&self.state).budgets.unknown.larger(source).is_some()
     }
 
     /// The permit for a socket that waits. An eighth of them is left for the other listeners.
@@ -228,7 +251,7 @@ impl Pool {
     /// Closes one connection of any budget, and returns whether there was one.
     fn evict_any(&self) -> bool {
         let mut state = lock(&self.state);
-        while let Some(victim) = state.budgets.iter().find_map(Budget::victim) {
+        while let Some(victim) = state.budgets.any_victim() {
             if self.evict(&mut state, victim) {
                 return true;
             }
@@ -291,8 +314,8 @@ impl Pool {
         self.audience != Audience::Clients || self.memory.is_enforced()
     }
 
-    /// Applies a change of the mode and the time limit, and closes stalled connections. Each
-    /// listener of the pool calls it at [`SWEEP_INTERVAL`].
+    /// Applies the current mode of permissions, enforces the login timeout, and closes stalled
+    /// connections. Each listener of the pool calls it at [`SWEEP_INTERVAL`].
     pub(crate) fn sweep(&self) {
         let mut state = lock(&self.state);
         let now = Instant::now();
@@ -310,7 +333,9 @@ impl Pool {
             member.caller.set_restricted(is_restricted);
             // A connection whose server does not notice its end must not block the others.
             self.freeing.subtract_soon(std::mem::take(&mut member.closing_bytes));
-            budgeted.extend((member.class.is_some() || member.caller.is_budgeted()).then_some(*id));
+            if member.class.is_some() || member.caller.is_budgeted() {
+                budgeted.push(*id);
+            }
         }
         for id in budgeted {
             state.classify(id);
@@ -324,11 +349,12 @@ impl Pool {
 
     /// Closes the connections that keep memory which others need.
     fn close_stalled(&self, state: &mut State) {
-        let State { members, stalls, .. } = state;
-        for (stalls, is_budgeted) in stalls {
+        let State { members, stall_checks, .. } = state;
+        for StallCheck { stalls, is_for_budgeted } in stall_checks {
             let callers = members.iter().map(|(id, member)| (*id, &member.caller));
-            let callers = callers
-                .filter(|(_, caller)| caller.is_budgeted() == *is_budgeted && !caller.is_closed());
+            let callers = callers.filter(|(_, caller)| {
+                caller.is_budgeted() == *is_for_budgeted && !caller.is_closed()
+            });
             for member in stalls.check(callers).iter().filter_map(|id| members.get(id)) {
                 member.caller.close();
                 self.report(member, Cause::Stalled);
@@ -353,9 +379,7 @@ impl Pool {
     }
 
     fn enforce_budgets(&self, state: &mut State) {
-        while let Some(victim) =
-            state.budgets.iter().find(|budget| budget.is_exceeded()).and_then(Budget::victim)
-        {
+        while let Some(victim) = state.budgets.first_exceeded().and_then(Budget::victim) {
             self.evict(state, victim);
         }
     }
@@ -390,7 +414,7 @@ impl Pool {
         if cause == Cause::LoginTimeout {
             // Channels that connect before their first call cause this.
             tracing::debug!(listener, %from, "closing a connection that has not authenticated");
-        } else if let Some(left_out) = self.lines.pass(self.clock.now()) {
+        } else if let Some(left_out) = self.log_limit.pass(self.clock.now()) {
             if cause == Cause::Stalled {
                 tracing::warn!(listener, %from, left_out, "closing a connection that keeps memory");
             } else {
@@ -406,7 +430,7 @@ impl Pool {
 
 impl State {
     fn is_crowded(&self) -> bool {
-        self.budgets[Class::Unknown as usize].is_crowded()
+        self.budgets.unknown.is_crowded()
     }
 
     fn add_queue_time(&mut self, time: Duration) {
@@ -417,21 +441,19 @@ impl State {
     fn classify(&mut self, id: u64) {
         let Some(member) = self.members.get_mut(&id) else { return };
         if let Some(class) = member.class {
-            self.budgets[class as usize].remove(id);
+            self.budgets.get_mut(class).remove(id);
         }
         let bytes = member.caller.budgeted_bytes();
         let class = match member.caller.class() {
             Some(_) if member.caller.is_closed() => None,
             // No connection of the reserve makes way for another, so a flood cannot empty it.
-            Some(Class::Probe)
-                if !self.budgets[Class::Probe as usize].has_space(member.source, bytes) =>
-            {
+            Some(Class::Probe) if !self.budgets.probe.has_space(member.source, bytes) => {
                 Some(Class::Unknown)
             }
             class => class,
         };
         if let Some(class) = class {
-            self.budgets[class as usize].insert(id, member.source, bytes);
+            self.budgets.get_mut(class).insert(id, member.source, bytes);
         }
         let has_logged_in = member.class.is_some() && member.caller.is_authenticated();
         member.set_class(class);
@@ -443,9 +465,31 @@ impl State {
     /// Returns the bytes that the connection had in its budget.
     fn leave_budget(&mut self, id: u64) -> usize {
         let Some(member) = self.members.get_mut(&id) else { return 0 };
-        let bytes = member.class.and_then(|class| self.budgets[class as usize].remove(id));
+        let bytes = member.class.and_then(|class| self.budgets.get_mut(class).remove(id));
         member.set_class(None);
         bytes.unwrap_or(0)
+    }
+}
+
+impl Budgets {
+    fn all(&self) -> [&Budget; 3] {
+        [&self.unknown, &self.probe, &self.guest]
+    }
+
+    fn any_victim(&self) -> Option<u64> {
+        self.all().into_iter().find_map(Budget::victim)
+    }
+
+    fn first_exceeded(&self) -> Option<&Budget> {
+        self.all().into_iter().find(|budget| budget.is_exceeded())
+    }
+
+    fn get_mut(&mut self, class: Class) -> &mut Budget {
+        match class {
+            Class::Unknown => &mut self.unknown,
+            Class::Probe => &mut self.probe,
+            Class::Guest => &mut self.guest,
+        }
     }
 }
 

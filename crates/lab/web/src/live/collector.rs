@@ -127,7 +127,7 @@ async fn sample(shared: Arc<Shared>, address: String) {
 /// is left.
 async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveResponse) -> bool {
     let members = lock(&shared.picture).members();
-    let steps = lock(&shared.desired).compare(node, seen, &members);
+    let steps = lock(&shared.desired).reconcile(node, seen, &members);
     if steps.is_empty() || !shared.is_lab {
         return false;
     }

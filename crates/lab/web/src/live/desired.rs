@@ -47,8 +47,8 @@ pub(super) enum Step {
 pub(super) struct DesiredFaults {
     feed: Arc<Feed>,
     /// A rule's tag is this random number plus the id of its fault.
-    tags: u64,
-    last: u64,
+    tag_base: u64,
+    last_id: u64,
     entries: BTreeMap<u64, Entry>,
     /// The nodes that must be killed once, however short their fault is.
     pending_kills: BTreeSet<u64>,
@@ -59,18 +59,32 @@ struct Entry {
     shown: Fault,
     /// `None` for an adopted fault.
     kind: Option<FaultKind>,
-    /// Where its rules were seen: node, boot and number.
-    seen: Vec<(u64, u64, RuleId)>,
+    installed: Vec<InstalledRule>,
     forget_at: f64,
     failure: Option<String>,
+}
+
+/// A rule that a node has reported.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct InstalledRule {
+    node: u64,
+    boot: u64,
+    id: RuleId,
+}
+
+/// A rule that an active fault needs in a node.
+struct WantedRule {
+    fault: u64,
+    rule: Rule,
+    lease: Duration,
 }
 
 impl DesiredFaults {
     pub(super) fn new(feed: Arc<Feed>) -> Self {
         Self {
             feed,
-            tags: quorate_runtime::seed(),
-            last: 0,
+            tag_base: quorate_runtime::seed(),
+            last_id: 0,
             entries: BTreeMap::new(),
             pending_kills: BTreeSet::new(),
         }
@@ -98,7 +112,7 @@ impl DesiredFaults {
 
     /// Ends a fault, unless it has ended.
     pub(super) fn end(&mut self, id: u64) -> Result<(), Error> {
-        if !(1..=self.last).contains(&id) {
+        if !(1..=self.last_id).contains(&id) {
             return Err(Error::NotFound(format!("there is no fault {id}")));
         }
         self.end_if(|entry| entry.shown.id == id);
@@ -140,8 +154,9 @@ impl DesiredFaults {
         demands
     }
 
-    /// Compares the rules of a node with the book, and returns what must change in the node.
-    pub(super) fn compare(
+    /// Ends the faults whose rules a node has lost, adopts those of other clients, and returns what
+    /// must change in the node.
+    pub(super) fn reconcile(
         &mut self,
         node: u64,
         seen: &ObserveResponse,
@@ -150,46 +165,60 @@ impl DesiredFaults {
         let now = self.feed.now();
         self.entries.retain(|_, entry| entry.forget_at > now);
         let rules = Rule::all(seen);
-        // A rule that has vanished from a running node was cleared, as by `quorate lab heal`.
-        self.end_if(|entry| {
-            entry.seen.iter().filter(|(at, ..)| *at == node).any(|(_, boot, id)| {
-                if *boot == seen.boot {
-                    rules.iter().all(|rule| rule.0 != *id)
-                } else {
-                    entry.kind.is_none()
-                }
-            })
-        });
-        let mut missing = Vec::new();
-        for (fault, kind) in self.active() {
-            let lease = Duration::from_millis((fault.until - now).ceil() as u64);
-            let wanted = kind.rules(node, members, self.tags.wrapping_add(fault.id));
-            missing.extend(wanted.into_iter().map(|rule| (fault.id, rule, lease)));
-        }
+        let ids = Vec::from_iter(rules.iter().map(|(id, ..)| *id));
+        self.end_vanished(node, seen.boot, &ids);
+        let mut missing = self.wanted_rules(node, members, now);
         for entry in self.entries.values_mut().filter(|entry| entry.kind.is_some()) {
-            entry.seen.retain(|(at, ..)| *at != node);
+            entry.installed.retain(|installed| installed.node != node);
         }
         let mut steps = Vec::new();
         for (id, rule, remaining) in rules {
-            let place = (node, seen.boot, id);
-            if let Some(at) = missing.iter().position(|wanted| wanted.1 == rule) {
-                self.entries.entry(missing.remove(at).0).and_modify(|entry| entry.seen.push(place));
-            } else if rule.tag().wrapping_sub(self.tags) <= self.last {
+            let installed = InstalledRule { node, boot: seen.boot, id };
+            if let Some(at) = missing.iter().position(|wanted| wanted.rule == rule) {
+                let fault = missing.remove(at).fault;
+                self.entries.entry(fault).and_modify(|entry| entry.installed.push(installed));
+            } else if self.is_own_tag(rule.tag()) {
                 steps.push(Step::Clear(id));
             } else if let Some(adopted) =
-                self.entries.values().find(|entry| entry.seen.contains(&place))
+                self.entries.values().find(|entry| entry.installed.contains(&installed))
             {
-                steps.extend((adopted.shown.until <= now).then_some(Step::Clear(id)));
+                if adopted.shown.until <= now {
+                    steps.push(Step::Clear(id));
+                }
             } else {
-                self.begin(rule.shown(node), None, remaining).seen.push(place);
+                self.begin(rule.shown(node), None, remaining).installed.push(installed);
             }
         }
-        steps.extend(missing.into_iter().map(|(fault, rule, lease)| Step::Add {
-            fault,
-            rule,
-            lease,
-        }));
+        for WantedRule { fault, rule, lease } in missing {
+            steps.push(Step::Add { fault, rule, lease });
+        }
         steps
+    }
+
+    /// A rule that has vanished from a running node was cleared, as by `quorate lab heal`. A restart
+    /// ends only adopted faults, because the others are installed again.
+    fn end_vanished(&mut self, node: u64, boot: u64, present: &[RuleId]) {
+        self.end_if(|entry| {
+            let mut of_node = entry.installed.iter().filter(|rule| rule.node == node);
+            of_node.any(|rule| {
+                if rule.boot == boot { !present.contains(&rule.id) } else { entry.kind.is_none() }
+            })
+        });
+    }
+
+    fn wanted_rules(&self, node: u64, members: &BTreeSet<u64>, now: f64) -> Vec<WantedRule> {
+        let mut wanted = Vec::new();
+        for (fault, kind) in self.active() {
+            let lease = Duration::from_millis((fault.until - now).ceil() as u64);
+            for rule in kind.rules(node, members, self.tag_base.wrapping_add(fault.id)) {
+                wanted.push(WantedRule { fault: fault.id, rule, lease });
+            }
+        }
+        wanted
+    }
+
+    fn is_own_tag(&self, tag: u64) -> bool {
+        tag.wrapping_sub(self.tag_base) <= self.last_id
     }
 
     /// The requested faults that have not ended.
@@ -200,13 +229,18 @@ impl DesiredFaults {
     }
 
     fn begin(&mut self, shown: Fault, kind: Option<FaultKind>, lease: Duration) -> &mut Entry {
-        self.last += 1;
+        self.last_id += 1;
         let until = self.feed.now().floor() + lease.as_millis() as f64;
-        let shown = Fault { id: self.last, until, ..shown };
+        let shown = Fault { id: self.last_id, until, ..shown };
         self.feed.emit(What::Fault(shown.clone()));
-        let entry =
-            Entry { shown, kind, seen: Vec::new(), forget_at: until + REMEMBER_MS, failure: None };
-        self.entries.entry(self.last).or_insert(entry)
+        let entry = Entry {
+            shown,
+            kind,
+            installed: Vec::new(),
+            forget_at: until + REMEMBER_MS,
+            failure: None,
+        };
+        self.entries.entry(self.last_id).or_insert(entry)
     }
 
     fn end_if(&mut self, mut ends: impl FnMut(&mut Entry) -> bool) {

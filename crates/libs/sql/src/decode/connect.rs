@@ -12,7 +12,7 @@ use ethnum::I256;
 use serde_json::value::RawValue;
 
 use crate::decimal::Decimal;
-use crate::expr::TIMES;
+use crate::expr::TIMESTAMP_RANGE;
 use crate::source::{Field, Origin};
 use crate::value::{Column, Type, Value};
 
@@ -151,7 +151,7 @@ impl Logical {
             (Self::Instant(unit), Ok(count)) => {
                 let nanos = count * unit;
                 let millis = i64::try_from(nanos.div_euclid(MILLI_NANOS));
-                if !millis.is_ok_and(|millis| TIMES.contains(&millis)) {
+                if !millis.is_ok_and(|millis| TIMESTAMP_RANGE.contains(&millis)) {
                     return Err(out_of_range());
                 }
                 let time = Value::Decimal(Decimal::new(nanos, 6));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::calls::Calls;
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop, time_of};
-use crate::expr::{EvalError, TIMES};
+use crate::expr::{EvalError, TIMESTAMP_RANGE};
 use crate::plan::{Aggregation, Call, Window};
 use crate::rewrite::scalar::MAX_DURATION;
 use crate::value::{Row, Value};
@@ -150,7 +150,7 @@ fn shape(window: Window) -> Shape {
 /// Checks that the bounds of all windows of a row are timestamps. It is done when the row arrives, so
 /// that a persistent query can skip its event.
 fn check_bounds(window: Window, time: Time, out: &mut Out) -> Result<(), Stop> {
-    let fits = |start, end| TIMES.contains(&start) && TIMES.contains(&end);
+    let fits = |start, end| TIMESTAMP_RANGE.contains(&start) && TIMESTAMP_RANGE.contains(&end);
     if fits(time - MAX_DURATION, time + MAX_DURATION) {
         return Ok(());
     }
@@ -352,7 +352,9 @@ impl Stage for LocalTime {
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         // No row is near such a watermark, and the sums below could overflow.
-        if !(TIMES.start() - MAX_DURATION..TIMES.end() + MAX_DURATION).contains(&time) {
+        if !(TIMESTAMP_RANGE.start() - MAX_DURATION..TIMESTAMP_RANGE.end() + MAX_DURATION)
+            .contains(&time)
+        {
             return Ok(Some(time));
         }
         Ok(Some(self.zone(out)?.least_local_from(time + 1) - 1))

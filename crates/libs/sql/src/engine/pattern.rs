@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::key::{Key, KeyWriter};
 use super::matcher::{Attempt, Matcher};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
-use crate::expr::{EvalError, TIMES};
+use crate::expr::{EvalError, TIMESTAMP_RANGE};
 use crate::plan::{Automaton, Pattern, Skip};
 use crate::value::{Row, Value};
 
@@ -81,7 +81,7 @@ impl Partition {
             for register in outputs {
                 row.push(matcher.value(*register, cells)?);
             }
-            row.push(Value::Int(now.min(*TIMES.end())));
+            row.push(Value::Int(now.min(*TIMESTAMP_RANGE.end())));
             out.push(Change::insert(row))?;
         }
         self.attempts.drain(..done);

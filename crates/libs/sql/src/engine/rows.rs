@@ -7,7 +7,7 @@ use super::calls::items;
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop};
 use crate::decode::{unavailable, unchanged_column};
-use crate::expr::{EvalError, TIMES};
+use crate::expr::{EvalError, TIMESTAMP_RANGE};
 use crate::plan::Stamp;
 use crate::value::{Row, Value};
 
@@ -224,7 +224,8 @@ impl Stamping {
 impl Stage for Stamping {
     fn change(&mut self, port: Port, mut change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let time = if self.stamp == Stamp::LogTime { out.log_time } else { port.watermark };
-        let mut stamp = if TIMES.contains(&time) { Value::Int(time) } else { Value::Null };
+        let mut stamp =
+            if TIMESTAMP_RANGE.contains(&time) { Value::Int(time) } else { Value::Null };
         match &mut self.given {
             Some(given) if change.kind.adds() => given.add(&change.row, vec![stamp.clone()]),
             Some(given) => {

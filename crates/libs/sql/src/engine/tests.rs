@@ -256,7 +256,8 @@ fn unnest_counts_the_values_that_its_rows_share_once() {
 
 #[test]
 fn an_event_fails_on_arrival_if_a_bound_of_its_window_is_no_timestamp() {
-    let (first, last) = (*crate::expr::TIMES.start(), *crate::expr::TIMES.end());
+    let (first, last) =
+        (*crate::expr::TIMESTAMP_RANGE.start(), *crate::expr::TIMESTAMP_RANGE.end());
     for (window, times) in [
         ("TUMBLE($, INTERVAL '7' DAY)", &[first, last][..]),
         ("HOP($, INTERVAL '1' DAY, INTERVAL '3' DAY)", &[first + 86_400_000, last - 86_400_000]),

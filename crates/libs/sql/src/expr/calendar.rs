@@ -14,12 +14,12 @@ pub(super) const WEEK: i64 = 7 * DAY;
 pub(super) const MILLI_NANOS: i64 = 1_000_000;
 
 /// The nanoseconds that the last digit stands for in a fraction of a second with so many places.
-pub(super) fn unit(places: usize) -> i64 {
+pub(super) fn nanos_per_last_digit(places: usize) -> i64 {
     10_i64.pow(9 - places as u32)
 }
 
 /// The years 0 to 9999.
-pub(crate) const TIMES: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
+pub(crate) const TIMESTAMP_RANGE: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
 const JULIAN_DAY_OF_1970: i64 = 2_440_588;
 
@@ -40,7 +40,7 @@ pub(super) mod part {
     pub(in crate::expr) const MILLI: usize = 6;
 }
 
-/// The same day in the 400 years from 1970. A watermark can be outside of `TIMES`.
+/// The same day in the 400 years from 1970. A watermark can be outside of `TIMESTAMP_RANGE`.
 pub(super) fn day_in_cycle(time: i64) -> Date {
     let day = time.rem_euclid(CYCLE) / DAY + JULIAN_DAY_OF_1970;
     Date::from_julian_day(day as i32).expect("it is before the year 2370")
@@ -85,8 +85,12 @@ pub(super) fn digits(text: &[u8]) -> Option<i64> {
 #[inline]
 pub(super) fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     let length = text.iter().take_while(|c| c.is_ascii_digit()).count();
+    if length == 0 {
+        return None;
+    }
     let kept = length.min(3);
-    Some((digits(&text[..kept])? * [100, 10, 1][kept.checked_sub(1)?], &text[length..]))
+    let millis = digits(&text[..kept])? * [100, 10, 1][kept - 1];
+    Some((millis, &text[length..]))
 }
 
 /// Reads `YYYY-MM-DD[ HH:MM[:SS[.fff]][Z|+HH[:MM]]]`, with a space or a `T`.
@@ -127,10 +131,10 @@ pub(super) fn parse(text: &str) -> Option<i64> {
 }
 
 /// The nanoseconds that `parse` leaves out.
-pub(super) fn finer(text: &str) -> i64 {
+pub(super) fn sub_millisecond_nanos(text: &str) -> i64 {
     let fraction = text.split_once('.').unwrap_or_default().1;
     let digits = fraction.bytes().take_while(u8::is_ascii_digit).take(9).enumerate().skip(3);
-    digits.map(|(at, digit)| i64::from(digit - b'0') * unit(at + 1)).sum()
+    digits.map(|(at, digit)| i64::from(digit - b'0') * nanos_per_last_digit(at + 1)).sum()
 }
 
 /// Appends a number with leading zeros.

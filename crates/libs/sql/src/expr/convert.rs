@@ -180,7 +180,7 @@ fn truncate(value: &Value, from: &Type, to: &Type, places: u8) -> Outcome {
         _ => value.instant(),
     };
     let is_kept = from.places().is_some_and(|given| given <= places);
-    let unit = if is_kept { 1 } else { calendar::unit(places.into()) };
+    let unit = if is_kept { 1 } else { calendar::nanos_per_last_digit(places.into()) };
     fit_instant(time - time.rem_euclid((unit / MILLI_NANOS).max(1)), nanos - nanos % unit, to)
 }
 
@@ -193,9 +193,11 @@ pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
         Type::Date => {
             fit_integer(calendar::midnight(calendar::parse(text).ok_or_else(invalid)?), ty)
         }
-        Type::TimestampOf(_) => {
-            fit_instant(calendar::parse(text).ok_or_else(invalid)?, calendar::finer(text), ty)
-        }
+        Type::TimestampOf(_) => fit_instant(
+            calendar::parse(text).ok_or_else(invalid)?,
+            calendar::sub_millisecond_nanos(text),
+            ty,
+        ),
         Type::Time(_) => {
             fit_integer(calendar::parse(&format!("1970-01-01 {text}")).ok_or_else(invalid)?, ty)
         }

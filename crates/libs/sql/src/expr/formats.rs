@@ -92,7 +92,8 @@ fn write(time: i64, nanos: i64, pieces: &[Piece]) -> String {
             Piece::Letter(letter, width) => match (letter, width) {
                 ('y', _) => number(parts[part::YEAR] % 100, 2),
                 ('S', _) => number(
-                    (parts[part::MILLI] * MILLI_NANOS + nanos) / calendar::unit(width),
+                    (parts[part::MILLI] * MILLI_NANOS + nanos)
+                        / calendar::nanos_per_last_digit(width),
                     width,
                 ),
                 ('D', _) => number(day().ordinal().into(), width),
@@ -168,8 +169,9 @@ fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
             }
             Piece::Letter('y', _) => parts[part::YEAR] = 2000 + number(text, 2, 2)?,
             Piece::Letter('S', width) => {
-                parts[part::MILLI] =
-                    number(text, width, width)? * calendar::unit(width) / MILLI_NANOS;
+                parts[part::MILLI] = number(text, width, width)?
+                    * calendar::nanos_per_last_digit(width)
+                    / MILLI_NANOS;
             }
             Piece::Letter('h', width) => {
                 parts[part::HOUR] =
@@ -215,7 +217,7 @@ pub(super) fn format(a: &[Expr], size: i64, is_simple: bool) -> Resolved {
     };
     compiling(a, 1..2, Type::String, compile, move |pieces, a, _| {
         let (time, nanos) = a[0].instant();
-        let time = time.checked_mul(size).filter(|time| calendar::TIMES.contains(time));
+        let time = time.checked_mul(size).filter(|time| calendar::TIMESTAMP_RANGE.contains(time));
         string(write(time.ok_or_else(|| overflow(&Type::Timestamp))?, nanos, pieces))
     })
 }

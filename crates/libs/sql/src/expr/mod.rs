@@ -30,7 +30,7 @@ mod tree;
 mod types;
 mod zones;
 
-pub(crate) use calendar::TIMES;
+pub(crate) use calendar::TIMESTAMP_RANGE;
 pub(crate) use convert::{parse_value, parse_whole};
 pub(crate) use functions::{AGGREGATES, FROM_NUMBER, WINDOW_FUNCTIONS, function_names};
 pub(crate) use input::Input;

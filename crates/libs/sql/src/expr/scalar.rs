@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::calendar::{DAY, MILLI_NANOS, TIMES};
+use super::calendar::{DAY, MILLI_NANOS, TIMESTAMP_RANGE};
 use crate::decimal::{Decimal, Rounding};
 use crate::value::{Type, Value};
 
@@ -49,7 +49,7 @@ pub(super) fn excerpt(text: &str) -> String {
 pub(crate) fn fit_integer(number: i64, ty: &Type) -> Outcome {
     let fits = match ty {
         Type::Int => i32::try_from(number).is_ok(),
-        Type::Date | Type::Timestamp => TIMES.contains(&number),
+        Type::Date | Type::Timestamp => TIMESTAMP_RANGE.contains(&number),
         Type::BigInt | Type::Interval => true,
         _ => return fit_rare(number, ty),
     };
@@ -69,7 +69,7 @@ fn fit_rare(number: i64, ty: &Type) -> Outcome {
 pub(super) fn fit_instant(time: i64, nanos: i64, ty: &Type) -> Outcome {
     match ty {
         Type::Time(_) => Ok(Value::Int(time.rem_euclid(DAY))),
-        _ if !TIMES.contains(&time) => Err(overflow(ty)),
+        _ if !TIMESTAMP_RANGE.contains(&time) => Err(overflow(ty)),
         Type::TimestampOf(4..) => {
             let nanos = i128::from(time) * i128::from(MILLI_NANOS) + i128::from(nanos);
             Ok(Value::Decimal(Decimal::new(nanos, 6)))

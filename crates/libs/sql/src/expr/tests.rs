@@ -287,7 +287,7 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
             true
         }
         (Value::Int(time), Type::Date) => {
-            calendar::TIMES.contains(time) && time % calendar::DAY == 0
+            calendar::TIMESTAMP_RANGE.contains(time) && time % calendar::DAY == 0
         }
         (Value::String(text), Type::Bytes) => text.chars().all(|c| c <= '\u{ff}'),
         (Value::Int(number), _)
@@ -296,7 +296,7 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
             fit_integer(*number, ty).as_ref() == Ok(value)
         }
         (Value::Decimal(time), Type::TimestampOf(4..)) => {
-            time.scale() == 6 && calendar::TIMES.contains(&value.instant().0)
+            time.scale() == 6 && calendar::TIMESTAMP_RANGE.contains(&value.instant().0)
         }
         (Value::Double(number), Type::Float) => {
             f64::from(*number as f32) == *number && is_valid(value, &Type::Double)

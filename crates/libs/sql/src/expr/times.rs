@@ -57,7 +57,7 @@ fn no_date(ty: &Type) -> String {
 pub(super) fn extract(part: &str, a: &[Expr]) -> Resolved {
     let ty = &a[a.len() - 1].ty;
     if let "MICROSECOND" | "NANOSECOND" = part {
-        let unit = calendar::unit(if part == "MICROSECOND" { 6 } else { 9 });
+        let unit = calendar::nanos_per_last_digit(if part == "MICROSECOND" { 6 } else { 9 });
         return prepared(Type::BigInt, move |a| {
             let (time, nanos) = a[1].instant();
             Ok(Value::Int((time.rem_euclid(SECOND) * MILLI_NANOS + nanos) / unit))
@@ -238,7 +238,7 @@ pub(super) fn from_number(a: &mut [Expr]) -> Resolved {
         _ => return Err("expected a precision from 0 for seconds to 9 for nanoseconds".into()),
     };
     let ty = Type::timestamp(places.max(3));
-    let size = Decimal::new(calendar::unit(places.into()).into(), 6);
+    let size = Decimal::new(calendar::nanos_per_last_digit(places.into()).into(), 6);
     prepared(ty.clone(), move |a| {
         let number = match a[0] {
             Value::Int(time) if places == 3 => {

@@ -366,7 +366,7 @@ impl Ticket {
         let work = async {
             tokio::select! {
                 biased;
-                done = quorate_runtime::may_step_aside(work) => Ok(done),
+                done = quorate_runtime::with_offload(work) => Ok(done),
                 refusal = async { drain.ends(operation).await } => Err(refusal),
             }
         };

@@ -2,7 +2,10 @@
 //!
 //! It needs no quorum and no state, so every node computes the same list from the same statuses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use quorate_proto::cluster::v1::{
     Alarm, FailingLink, ListProblemsResponse, Member, MemberState, NodeStatus, Problem,
@@ -39,15 +42,22 @@ pub(crate) fn cluster_problems(
         Some(_) => quorum_at_risk(&up, &voters),
     });
     for node in down {
-        found.push(of(node, Code::NodeDown, "does not answer").with("error", &node.error));
+        found
+            .push(node_problem(node, Code::NodeDown, "does not answer").with("error", &node.error));
     }
     for node in &up {
-        found.extend(unfit(node, leader.is_some()));
+        found.extend(not_ready(node, leader.is_some()));
         found.extend(node.alarms().filter_map(|alarm| of_alarm(node, alarm)));
         found.extend(shortage(node, &up, &voters));
-        found.extend([damage(node), filling(node), expiring(node, now)].into_iter().flatten());
+        found.extend(
+            [damage(node), disk_filling_up(node), certificate_expiring(node, now)]
+                .into_iter()
+                .flatten(),
+        );
     }
-    found.extend(up.iter().max_by_key(|node| node.applied_index).and_then(|node| holds(node)));
+    found.extend(
+        up.iter().max_by_key(|node| node.applied_index).and_then(|node| restore_hold(node)),
+    );
     found.extend(reported(&up));
     found.extend(mixed_versions(&up));
     found.extend(members.iter().filter_map(unfinished_replacement));
@@ -60,8 +70,8 @@ pub(crate) fn cluster_problems(
 
 /// Puts problems into the order of the list.
 pub(crate) fn sort(problems: &mut [Problem]) {
-    problems.sort_by(|a, b| {
-        (a.scope, b.severity, a.code, &a.object).cmp(&(b.scope, a.severity, b.code, &b.object))
+    problems.sort_by_cached_key(|problem| {
+        (problem.scope, Reverse(problem.severity), problem.code, problem.object.clone())
     });
 }
 
@@ -80,15 +90,15 @@ fn merged(found: Vec<Problem>) -> Vec<Problem> {
 }
 
 /// A problem of a node; the text follows the node's name.
-pub(super) fn of(node: &NodeStatus, code: Code, text: &str) -> Problem {
-    about(node, code, format!("node {} {text}", node.node_id))
+pub(super) fn node_problem(node: &NodeStatus, code: Code, text: &str) -> Problem {
+    node_problem_with_summary(node, code, format!("node {} {text}", node.node_id))
 }
 
-fn about(node: &NodeStatus, code: Code, summary: String) -> Problem {
+fn node_problem_with_summary(node: &NodeStatus, code: Code, summary: String) -> Problem {
     Problem::new(code, node.node_id.to_string(), summary).with("address", &node.client_address)
 }
 
-pub(super) fn has(node: &NodeStatus, alarm: Alarm) -> bool {
+pub(super) fn has_alarm(node: &NodeStatus, alarm: Alarm) -> bool {
     node.alarms.contains(&alarm.into())
 }
 
@@ -97,8 +107,8 @@ fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
     let works = |node: &NodeStatus| {
         node.problem.is_empty()
             && node.catch_up_needs_bytes == 0
-            && !has(node, Alarm::CannotStore)
-            && !has(node, Alarm::NoSpace)
+            && !has_alarm(node, Alarm::CannotStore)
+            && !has_alarm(node, Alarm::NoSpace)
     };
     let working = up.iter().filter(|node| voters.contains(&node.node_id) && works(node)).count();
     let all = voters.len();
@@ -112,7 +122,7 @@ fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
 }
 
 /// What a restore holds back, according to the node with the newest state.
-fn holds(node: &NodeStatus) -> Option<Problem> {
+fn restore_hold(node: &NodeStatus) -> Option<Problem> {
     let locks = node.restore_lock_wait.map(|wait| {
         let left = rounded(Duration::try_from(wait).unwrap_or_default());
         format!("grants no lock, leadership or shard for another {left}")
@@ -126,46 +136,48 @@ fn holds(node: &NodeStatus) -> Option<Problem> {
     (!held.is_empty()).then(|| Problem::new(Code::RestoreHold, "", summary).with_severity(severity))
 }
 
-fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
+fn not_ready(node: &NodeStatus, is_led: bool) -> Option<Problem> {
     if node.cannot_apply {
-        return Some(of(node, Code::ApplyFailed, &node.problem));
+        return Some(node_problem(node, Code::ApplyFailed, &node.problem));
     }
     // Without a leader no node can serve, and that is reported once.
     (is_led && !node.problem.is_empty() && !node.cannot_commit)
-        .then(|| of(node, Code::NodeNotReady, &node.problem))
+        .then(|| node_problem(node, Code::NodeNotReady, &node.problem))
 }
 
 fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
     let id = node.node_id;
     Some(match alarm {
-        Alarm::IndexFull => of(
+        Alarm::IndexFull => node_problem(
             node,
             Code::IndexFull,
             "rejects new keys, because its index has reached index_memory",
         ),
-        Alarm::CannotStore => {
-            of(node, Code::CannotStore, &format!("cannot store: {}", node.storage_problem))
-        }
+        Alarm::CannotStore => node_problem(
+            node,
+            Code::CannotStore,
+            &format!("cannot store: {}", node.storage_problem),
+        ),
         Alarm::SettingsInvalid => {
             let why = match &*node.settings_problem {
                 "" => "see `quorate node --check` there",
                 mistake => mistake,
             };
-            of(node, Code::SettingsInvalid, &format!("would not start again: {why}"))
+            node_problem(node, Code::SettingsInvalid, &format!("would not start again: {why}"))
         }
-        Alarm::RowsSaved => of(
+        Alarm::RowsSaved => node_problem(
             node,
             Code::RowsSaved,
             "was outvoted, and has saved the rows that differed: examine and remove the files in \
              saved-rows/ of its data directory",
         ),
-        Alarm::DataLost => of(node, Code::DataLost, &node.repair),
+        Alarm::DataLost => node_problem(node, Code::DataLost, &node.repair),
         Alarm::LogTimeAhead => {
             let summary = format!(
                 "log time is ahead at node {id}: correct the clocks, then run `quorate cluster \
                  repair-time`"
             );
-            about(node, Code::ClockWrong, summary)
+            node_problem_with_summary(node, Code::ClockWrong, summary)
         }
         Alarm::ClockJump => {
             let jump = node.clock_jump.and_then(|jump| Duration::try_from(jump).ok());
@@ -184,9 +196,9 @@ fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
 
 /// A node's lack of disk space. The cluster rejects writes only if no quorum of voters has space.
 fn shortage(node: &NodeStatus, up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
-    let is_short = |node: &NodeStatus| has(node, Alarm::NoSpace);
+    let is_short = |node: &NodeStatus| has_alarm(node, Alarm::NoSpace);
     let is_short_for_events =
-        |node: &NodeStatus| is_short(node) || has(node, Alarm::NoSpaceForEvents);
+        |node: &NodeStatus| is_short(node) || has_alarm(node, Alarm::NoSpaceForEvents);
     let stops_quorum = |lacks_space: &dyn Fn(&NodeStatus) -> bool| {
         let fit = up.iter().filter(|other| voters.contains(&other.node_id) && !lacks_space(other));
         voters.contains(&node.node_id) && fit.count() <= voters.len() / 2
@@ -196,10 +208,10 @@ fn shortage(node: &NodeStatus, up: &[&NodeStatus], voters: &[u64]) -> Option<Pro
         let needed = node.disk_min_free_bytes.max(node.catch_up_needs_bytes).div_ceil(1 << 20);
         let text =
             format!("has too little disk space: {free} MiB are free, and it needs {needed} MiB");
-        of(node, Code::DiskFull, &text)
+        node_problem(node, Code::DiskFull, &text)
     } else if is_short_for_events(node) {
         let text = format!("has too little disk space for events: {free} MiB are free");
-        of(node, Code::DiskRejectsEvents, &text)
+        node_problem(node, Code::DiskRejectsEvents, &text)
     } else {
         return None;
     };
@@ -252,71 +264,79 @@ fn unfinished_replacement(successor: &Member) -> Option<Problem> {
 fn damage(node: &NodeStatus) -> Option<Problem> {
     if !node.state_difference.is_empty() {
         let summary = format!("node {}: {}", node.node_id, node.state_difference);
-        return Some(about(node, Code::NodeDamaged, summary));
+        return Some(node_problem_with_summary(node, Code::NodeDamaged, summary));
     }
-    (!node.repair.is_empty() && !has(node, Alarm::DataLost))
-        .then(|| of(node, Code::NodeDamaged, &node.repair).with_severity(Severity::Notice))
+    (!node.repair.is_empty() && !has_alarm(node, Alarm::DataLost)).then(|| {
+        node_problem(node, Code::NodeDamaged, &node.repair).with_severity(Severity::Notice)
+    })
 }
 
-fn filling(node: &NodeStatus) -> Option<Problem> {
+fn disk_filling_up(node: &NodeStatus) -> Option<Problem> {
     let free = node.disk_free_bytes;
     let reserved = node.disk_events_min_free_bytes;
     let is_near =
         reserved > 0 && (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free);
-    let is_short = has(node, Alarm::NoSpace) || has(node, Alarm::NoSpaceForEvents);
+    let is_short = has_alarm(node, Alarm::NoSpace) || has_alarm(node, Alarm::NoSpaceForEvents);
     (is_near && !is_short).then(|| {
         let text = format!(
             "has {} MiB of free disk space, and events must leave {} MiB",
             free >> 20,
             reserved >> 20
         );
-        of(node, Code::DiskFillingUp, &text)
+        node_problem(node, Code::DiskFillingUp, &text)
     })
 }
 
-fn expiring(node: &NodeStatus, now: LogTime) -> Option<Problem> {
+fn certificate_expiring(node: &NodeStatus, now: LogTime) -> Option<Problem> {
     let expiry = node.certificate_expiry?;
     let left = LogTime::from_timestamp(expiry).since(now);
     let verb = if left.is_zero() { "has expired" } else { "expires" };
     let text = format!("has a certificate in {} that {verb} at {expiry}", node.certificate_file);
     let severity = if left < CERTIFICATE_CRITICAL { Severity::Critical } else { Severity::Warning };
     (left < CERTIFICATE_WARNING)
-        .then(|| of(node, Code::CertificateExpiring, &text).with_severity(severity))
+        .then(|| node_problem(node, Code::CertificateExpiring, &text).with_severity(severity))
 }
 
 /// The failing links, without those to a node that is simply down.
 fn links(up: &[&NodeStatus]) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in up {
-        for FailingLink { node_id: to, connected, reason } in &node.failing_links {
-            let from = node.node_id;
-            let peer = up.iter().find(|peer| peer.node_id == *to);
-            let mut back = peer.iter().flat_map(|peer| &peer.failing_links);
-            let is_mutual = !connected && back.any(|link| link.node_id == from && !link.connected);
-            // The answering node gets no status over its own broken link, but a third node has a link.
-            let reaches = |third: &NodeStatus| {
-                third.failing_links.iter().all(|link| link.node_id != *to || link.connected)
-            };
-            let is_hidden = !connected && peer.is_none() && up.iter().any(|third| reaches(third));
-            let is_mutual = is_mutual || is_hidden;
-            let summary = match (*connected, is_mutual) {
-                (true, _) => format!(
-                    "node {from} is connected to node {to}, but cannot dial its address: {reason}"
-                ),
-                (_, true) if from < *to || is_hidden => {
-                    format!("nodes {from} and {to} cannot reach each other: {reason}")
-                }
-                (_, false) if peer.is_some() => {
-                    format!("node {from} has no connection to node {to}: {reason}")
-                }
-                _ => continue,
-            };
-            let object = format!("{}-{}", from.min(*to), from.max(*to));
-            let severity = if is_mutual { Severity::Warning } else { Severity::Notice };
-            found.push(Problem::new(Code::LinkFailing, object, summary).with_severity(severity));
+        for link in &node.failing_links {
+            found.extend(link_problem(node.node_id, link, up));
         }
     }
     found
+}
+
+fn link_problem(from: u64, link: &FailingLink, up: &[&NodeStatus]) -> Option<Problem> {
+    let FailingLink { node_id: to, reason, .. } = link;
+    let object = format!("{}-{}", from.min(*to), from.max(*to));
+    let problem = |severity, summary: String| {
+        Some(Problem::new(Code::LinkFailing, object, summary).with_severity(severity))
+    };
+    if link.connected {
+        let summary =
+            format!("node {from} is connected to node {to}, but cannot dial its address: {reason}");
+        return problem(Severity::Notice, summary);
+    }
+    let mutual = format!("nodes {from} and {to} cannot reach each other: {reason}");
+    let Some(peer) = up.iter().find(|peer| peer.node_id == *to) else {
+        // The peer's status is missing if the broken link is that of the node that has asked for it.
+        let is_peer_running = up.iter().any(|third| is_connected(third, *to));
+        return if is_peer_running { problem(Severity::Warning, mutual) } else { None };
+    };
+    if is_connected(peer, from) {
+        problem(Severity::Notice, format!("node {from} has no connection to node {to}: {reason}"))
+    } else if from < *to {
+        problem(Severity::Warning, mutual)
+    } else {
+        // The peer's side of the link reports it.
+        None
+    }
+}
+
+fn is_connected(node: &NodeStatus, peer: u64) -> bool {
+    node.failing_links.iter().all(|link| link.node_id != peer || link.connected)
 }
 
 /// The clocks that are far from the middle one. Of two middle ones, that nearer to `now` counts.
@@ -334,7 +354,7 @@ fn clocks(up: &[&NodeStatus], now: LogTime) -> Vec<Problem> {
         let id = node.node_id;
         let span = rounded(apart(clock, middle));
         let summary = format!("the clock of node {id} is {span} {side} that of node {other}");
-        Some(about(node, Code::ClockWrong, summary))
+        Some(node_problem_with_summary(node, Code::ClockWrong, summary))
     });
     wrong.collect()
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    cluster::{has, of, rounded},
+    cluster::{has_alarm, node_problem, rounded},
     window::Window,
 };
 use quorate_metrics::{Reading, SLOW_SYNC};
@@ -130,7 +130,7 @@ impl Monitor {
         is_slow.then(|| {
             let text =
                 format!("has a slow disk: {slow} of its last {all} syncs took over {SLOW_SYNC:?}");
-            of(seen.own, Code::SlowDisk, &text)
+            node_problem(seen.own, Code::SlowDisk, &text)
         })
     }
 
@@ -139,7 +139,7 @@ impl Monitor {
             self.overload_refusals.record(seen.now, seen.metrics.overload_refusals).increase();
         (count > 0).then(|| {
             let text = format!("rejects calls because of overload: {count} in the last minute");
-            of(seen.own, Code::Overloaded, &text)
+            node_problem(seen.own, Code::Overloaded, &text)
         })
     }
 
@@ -147,7 +147,7 @@ impl Monitor {
         let count = self.internal_errors.record(seen.now, seen.metrics.internal_errors).increase();
         (count > 0).then(|| {
             let text = format!("fails calls with internal errors: {count} in the last minute");
-            of(seen.own, Code::InternalErrors, &text)
+            node_problem(seen.own, Code::InternalErrors, &text)
         })
     }
 
@@ -176,7 +176,7 @@ impl Monitor {
             return None;
         }
         let change = self.free_space.record(seen.now, own.disk_free_bytes);
-        let is_short = has(own, Alarm::NoSpace) || has(own, Alarm::NoSpaceForEvents);
+        let is_short = has_alarm(own, Alarm::NoSpace) || has_alarm(own, Alarm::NoSpaceForEvents);
         if is_short || change.duration < SPACE_WINDOW_MIN {
             return None;
         }
@@ -186,7 +186,7 @@ impl Monitor {
         (left < SPACE_HORIZON).then(|| {
             let text =
                 format!("will run out of disk space in {} at its recent rate", rounded(left));
-            of(own, Code::DiskFillingUp, &text)
+            node_problem(own, Code::DiskFillingUp, &text)
         })
     }
 
@@ -198,7 +198,7 @@ impl Monitor {
         let change = self.scrubs.record(seen.now, seen.metrics.scrubs);
         (change.duration >= limit && change.increase() == 0).then(|| {
             let text = format!("has not been compared by a scrub for more than {}", rounded(limit));
-            of(seen.own, Code::ScrubOverdue, &text)
+            node_problem(seen.own, Code::ScrubOverdue, &text)
         })
     }
 
@@ -228,7 +228,11 @@ impl Monitor {
 fn restarting(seen: &Observation<'_>) -> Option<Problem> {
     let count = seen.metrics.recent_restarts;
     (count > RESTARTS_MAX).then(|| {
-        of(seen.own, Code::NodeRestarting, &format!("has restarted {count} times in 30 minutes"))
+        node_problem(
+            seen.own,
+            Code::NodeRestarting,
+            &format!("has restarted {count} times in 30 minutes"),
+        )
     })
 }
 
@@ -236,16 +240,16 @@ fn repeated_repairs(seen: &Observation<'_>) -> Option<Problem> {
     let count = seen.metrics.recent_repairs;
     (count > REPAIRS_MAX).then(|| {
         let text = format!("has needed {count} repairs in 7 days: replace its disk");
-        of(seen.own, Code::RepeatedRepairs, &text)
+        node_problem(seen.own, Code::RepeatedRepairs, &text)
     })
 }
 
 fn index_nearly_full(seen: &Observation<'_>) -> Option<Problem> {
     let Reading { index_bytes, index_limit_bytes, .. } = seen.metrics;
     let percent = index_bytes.saturating_mul(100).checked_div(index_limit_bytes)?;
-    (percent > INDEX_PERCENT_MAX && !has(seen.own, Alarm::IndexFull)).then(|| {
+    (percent > INDEX_PERCENT_MAX && !has_alarm(seen.own, Alarm::IndexFull)).then(|| {
         let text = format!("has an index of keys that takes {percent} % of index_memory");
-        of(seen.own, Code::IndexNearlyFull, &text)
+        node_problem(seen.own, Code::IndexNearlyFull, &text)
     })
 }
 

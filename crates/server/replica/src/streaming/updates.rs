@@ -129,7 +129,7 @@ where
             denial = denied => Err(denial),
             () = sender.starved() => Err(starved(&scope.metrics)),
             () = expired(deadline) => Err(deadline_exceeded()),
-            end = quorate_runtime::may_step_aside(Box::pin(for_tenant(tenant, produce(sender.clone())))) => end,
+            end = quorate_runtime::with_offload(Box::pin(for_tenant(tenant, produce(sender.clone())))) => end,
         };
         // The caller may have left, and then does not need the status.
         let _ = end_sender.send(end);

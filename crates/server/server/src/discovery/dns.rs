@@ -34,6 +34,7 @@ use quorate_proto::{
 use quorate_replica::{Handle, awaits_repair};
 use quorate_resilience::layers::scope::Scope;
 use quorate_runtime::{boxed, tcp::TcpListener};
+use quorate_state_machine::View;
 use quorate_types::{Duration, Rng};
 
 /// The user whose grants decide which services have names.
@@ -154,7 +155,7 @@ impl Dns {
             let response = if first.damage.is_some() && waiting.len() < WAITING_QUERIES_MAX {
                 let dns = Arc::clone(&self);
                 waiting.spawn(boxed(async move {
-                    if let Some(response) = dns.answer_intact(&query, first).await {
+                    if let Some(response) = dns.answer_after_repair(&query, first).await {
                         let _client_retries = dns.udp.send_to(&response, from).await;
                     }
                 }));
@@ -170,24 +171,25 @@ impl Dns {
 
     async fn serve_tcp(self: Arc<Self>, mut incoming: Incoming) {
         let mut connections = JoinSet::new();
-        while let Some(Ok(mut stream)) = incoming.next().await {
+        while let Some(Ok(stream)) = incoming.next().await {
             while connections.try_join_next().is_some() {}
-            let dns = Arc::clone(&self);
-            connections.spawn(boxed(async move {
-                let caller = stream.caller().clone();
-                let exchanges = async {
-                    while let Ok(Some(())) =
-                        timeout(EXCHANGE_TIMEOUT, dns.exchange(&mut stream, caller.address())).await
-                    {
-                    }
-                };
-                // A query may wait for its turn, and then does not use its socket.
-                tokio::select! {
-                    biased;
-                    () = caller.closed() => {}
-                    () = exchanges => {}
-                }
-            }));
+            connections.spawn(boxed(Arc::clone(&self).serve_connection(stream)));
+        }
+    }
+
+    async fn serve_connection(self: Arc<Self>, mut stream: Connection) {
+        let caller = stream.caller().clone();
+        loop {
+            let exchange = timeout(EXCHANGE_TIMEOUT, self.exchange(&mut stream, caller.address()));
+            // A query may wait for its turn, and then does not notice the end of its socket.
+            let is_answered = tokio::select! {
+                biased;
+                () = caller.closed() => false,
+                answered = exchange => answered == Ok(Some(())),
+            };
+            if !is_answered {
+                return;
+            }
         }
     }
 
@@ -195,22 +197,25 @@ impl Dns {
     /// connection.
     async fn exchange(&self, stream: &mut Connection, from: Option<IpAddr>) -> Option<()> {
         let length = usize::from(stream.read_u16().await.ok()?);
-        let mut query = (length <= QUERY_BYTES_MAX).then(|| vec![0; length])?;
+        if length > QUERY_BYTES_MAX {
+            return None;
+        }
+        let mut query = vec![0; length];
         stream.read_exact(&mut query).await.ok()?;
         let query = Query { bytes: query.into(), transport: Transport::Tcp, from };
-        let response = self.answer_intact(&query, self.try_answer(&query).await).await?;
+        let response = self.answer_after_repair(&query, self.try_answer(&query).await).await?;
         let length = u16::try_from(response.len()).ok()?.to_be_bytes();
         stream.write_all(&[&length, response.as_slice()].concat()).await.ok()
     }
 
     /// Whether resolvers should ask another node. Without another leader, there may be no better one.
-    fn sends_away(&self) -> bool {
+    fn should_servfail(&self) -> bool {
         let follows = || self.node.leader().is_some_and(|id| id != self.node.directory().node_id);
         !self.gate.is_open() && (!self.allows_stale || follows())
     }
 
     /// The response, after the repair of any damage that an attempt has met.
-    async fn answer_intact(&self, query: &Query, mut last: Attempt) -> Option<Vec<u8>> {
+    async fn answer_after_repair(&self, query: &Query, mut last: Attempt) -> Option<Vec<u8>> {
         let deadline = Some(Instant::now() + REPAIR_TIMEOUT);
         while let Some(damage) = last.damage
             && self.node.await_repair(damage, deadline).await.is_ok()
@@ -226,41 +231,50 @@ impl Dns {
         self.node.metrics().record_dns_query();
         let view = self.node.view();
         let domain = self.domain.clone();
-        let sends_away = self.sends_away();
+        let should_servfail = self.should_servfail();
         let listings = Arc::clone(&self.listings);
         let api = Arc::clone(&self.api);
         let respond = move || {
             let _permit = permit;
-            let open = |name: &str| {
-                let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
-                match api.check_user(USER, &request, "dns", from) {
-                    Ok(_) => listings.get(&view, name),
-                    // A forbidden service gets exactly the response of a missing one.
-                    Err(refusal)
-                        if matches!(
-                            refusal.reason(),
-                            Reason::PermissionDenied | Reason::Unauthenticated
-                        ) =>
-                    {
-                        Ok(Arc::new(Listing { instances: Vec::new(), is_complete: true }))
-                    }
-                    Err(refusal) => Err(refusal),
-                }
-            };
+            let open = |name: &str| authorized_listing(&api, &listings, &view, name, from);
             let damage = Cell::new(None);
             let services = |prefix: &str, name: &str| {
-                if sends_away {
+                if should_servfail {
                     return None;
                 }
-                let found = Listings::find_ignoring_case(&view, prefix, name, open);
-                // Any error becomes SERVFAIL. Damage is also reported, so that the caller can wait
-                // for its repair.
-                found.map_err(|refusal| damage.set(Some(refusal).filter(awaits_repair))).ok()
+                match Listings::find_ignoring_case(&view, prefix, name, open) {
+                    Ok(found) => Some(found),
+                    // Any error becomes SERVFAIL. The caller may wait for the repair of damage.
+                    Err(refusal) => {
+                        damage.set(Some(refusal).filter(awaits_repair));
+                        None
+                    }
+                }
             };
             let mut rng = Rng::new(quorate_runtime::seed());
             let response = records::respond(&services, &domain, &bytes, transport, &mut rng);
             Attempt { response, damage: damage.take() }
         };
         quorate_runtime::blocking(respond).await.unwrap_or_default()
+    }
+}
+
+/// The instances of a service. A forbidden service gets exactly the listing of a missing one.
+fn authorized_listing(
+    api: &Api,
+    listings: &Listings,
+    view: &View,
+    service: &str,
+    from: Option<IpAddr>,
+) -> Result<Arc<Listing>, Refusal> {
+    let request = ResolveRequest { service: service.into(), ..ResolveRequest::default() };
+    let Err(refusal) = api.check_user(USER, &request, "dns", from) else {
+        return listings.get(view, service);
+    };
+    match refusal.reason() {
+        Reason::PermissionDenied | Reason::Unauthenticated => {
+            Ok(Arc::new(Listing { instances: Vec::new(), is_complete: true }))
+        }
+        _ => Err(refusal),
     }
 }

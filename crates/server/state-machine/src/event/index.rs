@@ -17,7 +17,8 @@ use quorate_store::{Reader, StoreError};
 
 /// The maximum number of rows that one search reads. Tests reach it with few events.
 const STEPS_MAX: u64 = if cfg!(test) { 5 } else { 10_000 };
-// The kinds of labels.
+
+// The kinds of labels, as the keys of the index store them.
 const TYPE: u8 = 1;
 const TAG: u8 = 2;
 
@@ -36,7 +37,7 @@ pub(super) fn may_match(summary: u64, stream: &str, filters: &[EventFilter]) -> 
     let has = |kind, label: &String| bits(kind, label.as_bytes()) & !summary == 0;
     let may_match = |EventFilter { stream_prefix, types, tags }: &EventFilter| {
         stream.starts_with(stream_prefix)
-            && (types.is_empty() || types.iter().any(|kind| has(TYPE, kind)))
+            && (types.is_empty() || types.iter().any(|name| has(TYPE, name)))
             && tags.iter().all(|tag| has(TAG, tag))
     };
     filters.is_empty() || filters.iter().any(may_match)
@@ -54,8 +55,8 @@ impl<'a> Labels<'a> {
     }
 
     /// Adds the type and the tags of an event.
-    pub(super) fn insert(&mut self, kind: &'a str, tags: impl Iterator<Item = &'a [u8]>) {
-        self.0.insert((TYPE, kind.as_bytes()));
+    pub(super) fn insert(&mut self, event_type: &'a str, tags: impl Iterator<Item = &'a [u8]>) {
+        self.0.insert((TYPE, event_type.as_bytes()));
         self.0.extend(tags.map(|tag| (TAG, tag)));
     }
 
@@ -76,7 +77,7 @@ impl<'a> Labels<'a> {
 }
 
 /// The result of a search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IndexMatch {
     /// The block that ends at this position has the types and tags of a filter.
     At(u64),
@@ -96,11 +97,33 @@ pub(crate) struct Search<'a> {
 struct FilterLists {
     tags: Vec<Key>,
     types: Vec<Key>,
-    next: Option<IndexMatch>,
+    next: Option<Found>,
 }
 
-/// The posting lists of positions, read in one direction. Distances grow in that direction: they
-/// are the positions or, backwards, their complements.
+/// A position, counted in the direction of a search: backwards, it is the position's complement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Distance(u64);
+
+/// Where the search for one filter has stopped.
+#[derive(Clone, Copy, Debug)]
+enum Found {
+    At(Distance),
+    Interrupted(Distance),
+    Nothing,
+}
+
+impl Found {
+    /// The nearest comes first. At equal distances, a match precedes an interruption.
+    const fn rank(self) -> (Distance, u8) {
+        match self {
+            Self::At(distance) => (distance, 0),
+            Self::Interrupted(distance) => (distance, 1),
+            Self::Nothing => (Distance(u64::MAX), 2),
+        }
+    }
+}
+
+/// The posting lists of positions, read in one direction.
 struct PostingLists<'a> {
     reader: &'a dyn Reader,
     backwards: bool,
@@ -111,7 +134,7 @@ impl<'a> Search<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, filters: &[EventFilter], backwards: bool) -> Self {
         let wanted = |filter: &EventFilter| FilterLists {
             tags: filter.tags.iter().map(|tag| list_key(TAG, tag.as_bytes())).collect(),
-            types: filter.types.iter().map(|kind| list_key(TYPE, kind.as_bytes())).collect(),
+            types: filter.types.iter().map(|name| list_key(TYPE, name.as_bytes())).collect(),
             next: None,
         };
         let lists = PostingLists { reader, backwards, steps: 0 };
@@ -122,24 +145,24 @@ impl<'a> Search<'a> {
     /// after the match before it.
     pub(crate) fn next(&mut self, from: u64) -> Result<IndexMatch, StoreError> {
         let from = self.lists.to_distance(from);
-        let mut nearest = (u64::MAX, IndexMatch::Nothing);
+        let mut nearest = Found::Nothing;
         for wanted in &mut self.filters {
             let next = match wanted.next {
-                Some(IndexMatch::At(next)) if next >= from => IndexMatch::At(next),
-                Some(IndexMatch::Interrupted(next)) if next > from => IndexMatch::Interrupted(next),
-                Some(IndexMatch::Nothing) => IndexMatch::Nothing,
+                Some(Found::At(next)) if next >= from => Found::At(next),
+                Some(Found::Interrupted(next)) if next > from => Found::Interrupted(next),
+                Some(Found::Nothing) => Found::Nothing,
                 _ => wanted.search(&mut self.lists, from)?,
             };
             wanted.next = Some(next);
-            nearest = nearest.min(match next {
-                IndexMatch::At(to) => (to, IndexMatch::At(self.lists.to_distance(to))),
-                IndexMatch::Interrupted(to) => {
-                    (to, IndexMatch::Interrupted(self.lists.to_distance(to)))
-                }
-                IndexMatch::Nothing => (u64::MAX, IndexMatch::Nothing),
-            });
+            if next.rank() < nearest.rank() {
+                nearest = next;
+            }
         }
-        Ok(nearest.1)
+        Ok(match nearest {
+            Found::At(to) => IndexMatch::At(self.lists.to_position(to)),
+            Found::Interrupted(to) => IndexMatch::Interrupted(self.lists.to_position(to)),
+            Found::Nothing => IndexMatch::Nothing,
+        })
     }
 
     /// How many rows were read.
@@ -153,30 +176,30 @@ impl FilterLists {
     fn search(
         &self,
         lists: &mut PostingLists<'_>,
-        mut from: u64,
-    ) -> Result<IndexMatch, StoreError> {
+        mut from: Distance,
+    ) -> Result<Found, StoreError> {
         // Each list in turn moves the candidate ahead, until all agree. One list agrees with
         // itself.
         let single = self.tags.len() + usize::from(!self.types.is_empty()) == 1;
         loop {
             let mut to = from;
             for tag in &self.tags {
-                let Some(next) = lists.first(tag, to)? else { return Ok(IndexMatch::Nothing) };
+                let Some(next) = lists.first(tag, to)? else { return Ok(Found::Nothing) };
                 to = next;
             }
             if !self.types.is_empty() {
                 let mut nearest = None;
-                for kind in &self.types {
-                    nearest = nearest.into_iter().chain(lists.first(kind, to)?).min();
+                for event_type in &self.types {
+                    nearest = nearest.into_iter().chain(lists.first(event_type, to)?).min();
                 }
-                let Some(next) = nearest else { return Ok(IndexMatch::Nothing) };
+                let Some(next) = nearest else { return Ok(Found::Nothing) };
                 to = next;
             }
             if to == from || single {
-                return Ok(IndexMatch::At(to));
+                return Ok(Found::At(to));
             }
             if lists.steps >= STEPS_MAX {
-                return Ok(IndexMatch::Interrupted(to));
+                return Ok(Found::Interrupted(to));
             }
             from = to;
         }
@@ -184,18 +207,21 @@ impl FilterLists {
 }
 
 impl PostingLists<'_> {
-    /// Converts a position to a distance, and back.
-    const fn to_distance(&self, position: u64) -> u64 {
-        if self.backwards { u64::MAX - position } else { position }
+    const fn to_distance(&self, position: u64) -> Distance {
+        Distance(if self.backwards { u64::MAX - position } else { position })
+    }
+
+    const fn to_position(&self, distance: Distance) -> u64 {
+        if self.backwards { u64::MAX - distance.0 } else { distance.0 }
     }
 
     /// The first distance in a list from `from` on.
-    fn first(&mut self, list: &Key, from: u64) -> Result<Option<u64>, StoreError> {
+    fn first(&mut self, list: &Key, from: Distance) -> Result<Option<Distance>, StoreError> {
+        let from = self.to_position(from);
         self.steps += 1;
         let end = list.clone().prefix().end;
         let row = if self.backwards {
-            let after =
-                self.to_distance(from).checked_add(1).map(|after| list.clone().u64(after).bytes());
+            let after = from.checked_add(1).map(|after| list.clone().u64(after).bytes());
             self.reader.scan_back(list, after.or(end).as_deref()).next()
         } else {
             self.reader.scan(&list.clone().u64(from), end.as_deref()).next()
