@@ -753,9 +753,12 @@ pub struct AppendEntriesResponse {
     #[prost(bool, tag = "171")]
     pub reaches_no_other_quorum: bool,
     /// In the response to a heartbeat: whether the follower should not lead, because it lacks disk
-    /// space, or its disk or its state machine has stalled.
+    /// space, or its state machine has stalled.
     #[prost(bool, tag = "172")]
     pub unfit: bool,
+    /// In the response to a heartbeat: whether a write has waited long for the follower's disk.
+    #[prost(bool, tag = "173")]
+    pub disk_stalled: bool,
 }
 impl ::prost::Name for AppendEntriesResponse {
     const NAME: &'static str = "AppendEntriesResponse";

@@ -388,6 +388,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
         round: 1,
         clock: CLOCK,
         unfit: false,
+        disk_stalled: false,
         damaged: false,
         reach: quorate_raft::Reach::WithLeader,
     });

@@ -187,9 +187,12 @@ pub struct HeartbeatResponse {
     /// Whether the follower's data is damaged or its state machine has stopped, so that it should not
     /// lead (rules 35 and 36).
     pub damaged: bool,
-    /// Whether the follower should not lead for another reason: it lacks disk space, or its disk or
-    /// its state machine has stalled (rule 21).
+    /// Whether the follower should not lead for another reason: it lacks disk space, or its state
+    /// machine has stalled (rule 21).
     pub unfit: bool,
+    /// Whether a write has waited long for the follower's disk. It then takes over only from a leader
+    /// whose disk is much slower still (rule 21).
+    pub disk_stalled: bool,
     /// Which quorum the follower could lead.
     pub reach: Reach,
 }

@@ -70,7 +70,7 @@ impl Raft {
             leading
                 .progress
                 .get(&id)
-                .is_some_and(|member| member.fit && self.is_recent(member.contact))
+                .is_some_and(|member| member.is_fit() && self.is_recent(member.contact))
         };
         let receives = |id| {
             leading.progress.get(&id).is_some_and(|member| {

@@ -65,7 +65,7 @@ impl Raft {
     #[must_use]
     pub fn is_peer_fit(&self, member: NodeId) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        leading.progress.get(&member).is_some_and(|peer| peer.fit)
+        leading.progress.get(&member).is_some_and(|peer| peer.is_fit())
     }
 
     /// Whether a member has reported that it reaches no quorum.

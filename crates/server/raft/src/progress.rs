@@ -22,8 +22,10 @@ pub(crate) struct Progress {
     matched_round: u64,
     /// Whether the member's last heartbeat response reported no damage.
     pub(crate) intact: bool,
-    /// Whether the same response reported no reason at all why the member should not lead.
-    pub(crate) fit: bool,
+    /// Whether the same response reported a lack of space or a stalled state machine; true before the first.
+    pub(crate) unfit: bool,
+    /// Whether the same response reported a stalled disk.
+    pub(crate) disk_stalled: bool,
     /// The quorum that the member reaches, according to the same response.
     pub(crate) reach: Reach,
     /// The next index to send.
@@ -68,12 +70,18 @@ pub(crate) struct Inflight {
 }
 
 impl Progress {
+    /// Whether the member has reported no reason at all why it should not lead.
+    pub(crate) const fn is_fit(&self) -> bool {
+        self.intact && !self.unfit && !self.disk_stalled
+    }
+
     pub(crate) const fn new(next: LogIndex, now: Instant) -> Self {
         Self {
             matched: LogIndex::ZERO,
             matched_round: 0,
             intact: false,
-            fit: false,
+            unfit: true,
+            disk_stalled: false,
             reach: Reach::WithoutLeader,
             next,
             commit_sent: LogIndex::ZERO,

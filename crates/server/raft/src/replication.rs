@@ -127,7 +127,8 @@ impl Raft {
                 && let Some(peer) = leading.progress.get_mut(&from)
             {
                 peer.intact = !response.damaged;
-                peer.fit = !response.damaged && !response.unfit;
+                peer.unfit = response.unfit;
+                peer.disk_stalled = response.disk_stalled;
                 peer.reach = response.reach;
             }
             self.confirm_rounds(ready);
@@ -202,7 +203,8 @@ impl Raft {
             round: heartbeat.round,
             clock,
             damaged: self.is_damaged(),
-            unfit: self.unfit || self.stalled,
+            unfit: self.unfit,
+            disk_stalled: self.stalled,
             reach: self.reach(),
         };
         ready.messages.push((from, Message::HeartbeatResponse(response)));

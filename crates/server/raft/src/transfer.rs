@@ -210,10 +210,13 @@ impl Raft {
         let is_independent = is_usable
             && progress.reach == Reach::WithoutLeader
             && !matches!(progress.state, ProgressState::Snapshot { .. });
+        // Even a stalled disk is better than one that it outpaces.
+        let is_disk_better = !progress.disk_stalled || self.is_disk_outpaced();
+        let is_healthy = progress.intact && !progress.unfit && is_disk_better;
         TargetRank {
             is_independent,
             is_usable,
-            is_fit: is_usable && progress.fit && progress.matched >= self.hard.commit,
+            is_fit: is_usable && is_healthy && progress.matched >= self.hard.commit,
             matched: progress.matched,
             intact: progress.intact,
             contact: progress.contact,

@@ -5,6 +5,8 @@ use quorate_types::{Duration, Instant, LogIndex};
 
 /// Slower syncs count as this long. At about this time the driver reports the disk as stalled.
 const SYNC_MAX: Duration = Duration::from_secs(2);
+/// The most time that a transfer of leadership allows for slow disks. Writes wait meanwhile.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(10);
 /// A sync of this length is slow.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(250);
 /// A disk is outpaced if a quorum of the others is this many times as fast.
@@ -78,7 +80,7 @@ impl SyncTimes {
     /// How long another member may need to store this leader's last entry: it may have to wait for the
     /// sync before it.
     pub(crate) fn catch_up_time(&self) -> Duration {
-        self.commit_time.min(SYNC_MAX) * 2
+        (self.commit_time * 2).min(CATCH_UP_TIME_MAX)
     }
 
     /// The election in which this member voted has a winner.

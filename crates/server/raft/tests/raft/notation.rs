@@ -94,6 +94,7 @@ pub(crate) fn heartbeat_response(term: u64, round: u64) -> Message {
         round,
         clock: LogTime::ZERO,
         unfit: false,
+        disk_stalled: false,
         damaged: false,
         reach: Default::default(),
     })

@@ -121,7 +121,9 @@ fn rule_21_a_leader_stays_and_commits_if_all_disks_are_slow() {
 
 #[test]
 fn rule_21_a_leader_whose_disk_hangs_hands_over_once_the_others_are_much_faster() {
-    for (others, within) in [(10, 2_200), (300, 3_500), (1_200, 15_000)] {
+    for (others, within) in
+        [(10, 2_200), (300, 3_500), (1_200, 15_000), (2_500, 45_000), (4_000, 70_000)]
+    {
         let mut network = led_by_the_first();
         Disks::of(&mut network, &[u64::from(u32::MAX), others, others])
             .run_busy(&mut network, ms(within));

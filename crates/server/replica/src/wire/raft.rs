@@ -243,6 +243,7 @@ pub fn heartbeat_response_to_pb(
         clock_ms: response.clock.as_millis(),
         damaged: response.damaged,
         unfit: response.unfit,
+        disk_stalled: response.disk_stalled,
         reaches_no_quorum: response.reach == Reach::NoQuorum,
         reaches_no_other_quorum: response.reach != Reach::WithoutLeader,
         ..Default::default()
@@ -274,8 +275,9 @@ pub fn append_response_from_pb(
             (false, true) => Reach::WithLeader,
             (false, false) => Reach::WithoutLeader,
         };
-        let pb::AppendEntriesResponse { damaged, unfit, .. } = *response;
-        let response = HeartbeatResponse { term, round, clock, damaged, unfit, reach };
+        let pb::AppendEntriesResponse { damaged, unfit, disk_stalled, .. } = *response;
+        let response =
+            HeartbeatResponse { term, round, clock, damaged, unfit, disk_stalled, reach };
         return Ok(Message::HeartbeatResponse(response));
     }
     let result = if response.success {
@@ -515,6 +517,7 @@ mod tests {
             clock,
             damaged: true,
             unfit: true,
+            disk_stalled: true,
             reach: Reach::NoQuorum,
         };
         let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), &beat));
