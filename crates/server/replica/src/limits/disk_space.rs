@@ -122,6 +122,12 @@ impl Allowance {
         self.bytes = in_reserve.max(preallocated);
     }
 
+    /// Also allows the last quarter of the reserve, because the quorum waits for this member. Otherwise
+    /// no deletion could commit behind the entries that the leader has proposed already.
+    pub(crate) fn release_reserve(&mut self, shortage: Shortage) {
+        self.bytes = self.bytes.max(shortage.free.saturating_sub(PREALLOCATED_BYTES));
+    }
+
     pub(crate) const fn is_used_up(&self) -> bool {
         self.bytes == 0
     }

@@ -86,7 +86,19 @@ impl Replica {
     pub(super) fn on_disk_space(&mut self, own: Option<Shortage>, jobs: &mut Jobs) {
         self.shortages.own.shortage = own;
         self.shortages.allowance.renew(own);
+        if let Some(shortage) = own
+            && self.holds_up_commit()
+        {
+            self.shortages.allowance.release_reserve(shortage);
+        }
         self.report_space(jobs);
+    }
+
+    /// Whether this member has refused the leader's next entry, and the others have not committed it.
+    fn holds_up_commit(&self) -> bool {
+        let last = self.raft.last_index();
+        let position = LogMark { leader_term: self.status.term, index: last };
+        self.shortages.stopped_at == Some(position) && self.raft.known_commit() <= last
     }
 
     /// The disk guard has checked what events may take of this node's disk.

@@ -72,10 +72,33 @@ fn a_short_voter_uses_its_reserve_except_for_the_last_quarter() {
         let [short, _] = world.others(leader);
         set_short(&mut world, short, free);
         write_bulk(&mut world, leader);
+        // A heartbeat reports that the others commit without it, and the next check changes nothing.
+        world.pass_for(Duration::from_millis(200));
+        set_short(&mut world, short, free);
         assert_eq!(reason(&mut world, leader, put("a", "1")), None);
         world.pass_for(Duration::from_millis(100));
         assert_eq!(world.value(short, "a").is_some(), keeps_up);
     }
+}
+
+#[test]
+fn a_voter_that_the_quorum_waits_for_uses_its_last_quarter_so_that_deletions_commit() {
+    let mut world = World::keeping(64 << 20);
+    let leader = world.wait_for_leader();
+    let [short, dead] = world.others(leader);
+    world.crash(dead);
+    // The leader proposes these before the report of the shortage reaches it.
+    let shortage = Shortage { node: short, free: RESERVE / 5, reusable: 0, needed: RESERVE };
+    for _ in 0..12 {
+        world.propose(leader, quorate_state_machine::testing::put("bulk", &"x".repeat(500_000)));
+    }
+    world.input(short, Event::Space(Some(shortage)));
+    world.pass_for(Duration::from_millis(500));
+    let status = world.nodes[&leader].replica.status();
+    assert!(status.commit < status.last, "the entries exceed the allowance");
+
+    set_short(&mut world, short, shortage.free);
+    assert_eq!(reason(&mut world, leader, delete("bulk")), None);
 }
 
 #[test]
