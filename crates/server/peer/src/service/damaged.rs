@@ -56,6 +56,14 @@ fn running(inbox: &dyn Inbox) -> Result<&Handle, Status> {
     inbox.node().ok_or_else(|| Status::unavailable("the node is not running"))
 }
 
+/// Whether another node leads, and has a better state to offer. With a stale copy, the caller would
+/// need a snapshot next, and give up its state again.
+fn is_left_behind(node: &Handle) -> bool {
+    let status = node.status();
+    let follows = status.leader_id != 0 && status.leader_id != status.node_id;
+    follows && (!status.problem.is_empty() || status.catch_up_needs_bytes > 0)
+}
+
 /// Begins to send this node's state, at the rate of snapshots unless there is no leader.
 pub(crate) fn copy_state(
     shared: &Arc<TransportShared>,
@@ -68,6 +76,9 @@ pub(crate) fn copy_state(
     let node = running(inbox)?.clone();
     if node.state_difference().is_some() {
         return Err(Status::unavailable("its state differs from that of the others"));
+    }
+    if is_left_behind(&node) {
+        return Err(Status::unavailable("it does not keep up with its leader"));
     }
     let view = node.view();
     let index = view.head().map_err(|error| Status::unavailable(error.to_string()))?.index;

@@ -58,10 +58,8 @@ pub(crate) fn start(shared: &Arc<TransportShared>, to: NodeId, source: SnapshotS
     };
     let node = shared.directory.node_id;
     let index = source.index;
-    let Some(turn) = link.snapshot_permit() else {
-        info!(%node, peer = %to, %index, "sending snapshot");
-        return;
-    };
+    let Some(turn) = link.snapshot_permit() else { return };
+    info!(%node, peer = %to, %index, "sending snapshot");
     let inbox = Arc::clone(&started.inbox);
     let context = Arc::clone(shared);
     let task = async move {

@@ -64,7 +64,8 @@ pub(super) async fn replace_state(
     let cause = damage.without_advice();
     // An absent state may only be mounted late. If all members computed theirs beneath the mounts and
     // then cut their logs, none could continue with the states that return.
-    if log_start.is_zero() && data.has_state() {
+    let is_damaged = data.has_state();
+    if log_start.is_zero() && is_damaged {
         data.switch_state(data.begin_state()?.1)?;
         tracing::warn!(damage = cause, "repaired the state: the log has all entries");
         count_repair(metrics, data.path(), "state_file");
@@ -91,7 +92,12 @@ pub(super) async fn replace_state(
     let options = listeners::admin_options_while_copying(config, metrics, certificates.admin);
     let source = stay_live(config, options, data.identity().node_id, copy).await?;
     tracing::warn!(from = source, "repaired the state: copied that of another member");
-    count_repair(metrics, data.path(), "state_file");
+    if is_damaged {
+        count_repair(metrics, data.path(), "state_file");
+    } else {
+        // A state that was given up or is mounted late is no reason to replace the disk.
+        metrics.record_repair("state_file");
+    }
     Ok(())
 }
 
