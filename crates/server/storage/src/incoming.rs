@@ -17,9 +17,6 @@ use quorate_store::{Store, StoreError, files::blocks};
 /// The least space that a load leaves, in bytes. Its last write must fit even without `--min-free-disk`.
 const FLOOR_BYTES_MIN: u64 = 4 << 20;
 
-/// The space that a store without rows reserves, in bytes.
-const EMPTY_STORE_BYTES: u64 = 16 << 20;
-
 /// The free space that the load of a state leaves for the log, in bytes.
 #[must_use]
 pub fn space_floor(min_free_disk: u64) -> u64 {
@@ -141,8 +138,7 @@ impl DataDir {
     /// If the file system does not report it.
     pub fn space_without_state(&self) -> io::Result<u64> {
         let own = blocks::allocated(&fs::File::open(self.state_file())?)?;
-        // The start creates an empty store before it finds that the state is lost.
-        Ok((self.space_beside_state()? + own).saturating_sub(EMPTY_STORE_BYTES))
+        Ok(self.space_beside_state()? + own)
     }
 
     /// Deletes the state of a stopped node, and no other file. That needs no free space. The next start

@@ -196,9 +196,7 @@ impl SnapshotOffer {
         let is_from_leader = member.leader == Some(self.from) && member.term == self.term;
         // The snapshot's last entry is committed, and this leader has created it.
         let is_committed_without = self.last_term == self.term && self.index > member.last;
-        // From a log that has all entries, the start would only compute the same state again.
-        let start_copies = member.first.value() > 1;
-        is_from_leader && is_committed_without && !self.is_awaited && start_copies
+        is_from_leader && is_committed_without && !self.is_awaited
     }
 }
 
@@ -211,13 +209,8 @@ mod tests {
     fn a_state_is_given_up_only_after_the_others_have_committed_without_the_member() {
         let leader = NodeId::new(2);
         let term = Term::new(5);
-        let member = Status {
-            term,
-            leader: Some(leader),
-            first: LogIndex::new(10),
-            last: LogIndex::new(20),
-            ..Status::default()
-        };
+        let member =
+            Status { term, leader: Some(leader), last: LogIndex::new(20), ..Status::default() };
         let offer = SnapshotOffer {
             from: leader,
             term,
@@ -236,6 +229,5 @@ mod tests {
         ] {
             assert!(!other.permits_giving_up(&member), "{what}");
         }
-        assert!(!offer.permits_giving_up(&Status { first: LogIndex::new(1), ..member }));
     }
 }
