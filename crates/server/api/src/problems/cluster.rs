@@ -61,7 +61,7 @@ pub(crate) fn cluster_problems(
     found.extend(reported(&up));
     found.extend(mixed_versions(&up));
     found.extend(members.iter().filter_map(unfinished_replacement));
-    found.extend(links(&up));
+    found.extend(links(&up, nodes));
     found.extend(clocks(&up, now));
     let mut problems = merged(found);
     sort(&mut problems);
@@ -102,7 +102,8 @@ pub(super) fn has_alarm(node: &NodeStatus, alarm: Alarm) -> bool {
     node.alarms.contains(&alarm.into())
 }
 
-/// The forecast for a cluster that works. A single voter gets none, because it would never end.
+/// The forecast for a cluster that works. A single voter gets none, because it would never end. With
+/// less than a quorum, the problems of the voters say what has stopped.
 fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
     let works = |node: &NodeStatus| {
         node.problem.is_empty()
@@ -113,7 +114,7 @@ fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
     let working = up.iter().filter(|node| voters.contains(&node.node_id) && works(node)).count();
     let all = voters.len();
     let needed = voters.len() / 2 + 1;
-    (all > 1 && working <= needed).then(|| {
+    (all > 1 && working == needed).then(|| {
         let summary = format!(
             "one more failure stops the cluster: {working} of {all} voters work, and it needs {needed}"
         );
@@ -297,11 +298,13 @@ fn certificate_expiring(node: &NodeStatus, now: LogTime) -> Option<Problem> {
         .then(|| node_problem(node, Code::CertificateExpiring, &text).with_severity(severity))
 }
 
-/// The failing links, without those to a node that is simply down.
-fn links(up: &[&NodeStatus]) -> Vec<Problem> {
+/// The failing links, without those to a node that is simply down or was removed.
+fn links(up: &[&NodeStatus], all: &[NodeStatus]) -> Vec<Problem> {
+    // A node that is behind still dials members that were removed.
+    let is_member = |id| all.iter().any(|node| node.node_id == id);
     let mut found = Vec::new();
     for node in up {
-        for link in &node.failing_links {
+        for link in node.failing_links.iter().filter(|link| is_member(link.node_id)) {
             found.extend(link_problem(node.node_id, link, up));
         }
     }
@@ -435,6 +438,7 @@ mod tests {
         };
         assert!(!silent(link(3, false)).contains("link"), "the node is down");
         assert!(silent(Vec::new()).contains("warning link_failing(2-3)"), "the leader reaches it");
+        assert_eq!(shown(|all| all[1].failing_links = link(9, false)), "", "node 9 is no member");
     }
 
     #[test]
@@ -476,6 +480,9 @@ mod tests {
         assert_eq!(with([nearly_full, None, None]), (Severity::Warning, None));
         assert_eq!(with([full, nearly_full, None]), rejected("appends"));
         assert_eq!(with([full, full, None]), rejected("writes"));
+        let all_full =
+            shown(|all| all.iter_mut().for_each(|node| node.push_alarms(Alarm::NoSpace)));
+        assert!(!all_full.contains("quorum_at_risk"), "{all_full}");
     }
 
     #[test]

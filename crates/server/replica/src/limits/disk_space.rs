@@ -79,13 +79,13 @@ impl Shortage {
     /// The refusal for commands that need space.
     pub(crate) fn refusal(&self) -> Refusal {
         let message = format!(
-            "node {} has {} bytes left on its disk and needs {}, and no quorum has space without \
-             it: trim or delete streams, delete keys and run `quorate kv compact` with the \
-             revision of the deletion, delete documents or instances and run `quorate cluster \
-             compact`, or free disk space there; reads, renewals and deletions still work",
+            "node {} has {} MiB left on its disk and needs {} MiB: start any member that is down, or \
+             free disk space there; or trim or delete streams, delete keys and run `quorate kv \
+             compact` with the revision of the deletion, or delete documents or instances and run \
+             `quorate cluster compact`",
             self.node,
-            self.free.saturating_add(self.reusable),
-            self.needed
+            self.free.saturating_add(self.reusable) >> 20,
+            self.needed.div_ceil(1 << 20)
         );
         refusal(Reason::NoSpace, message)
             .with("node_id", self.node)
