@@ -117,7 +117,7 @@ pub(crate) async fn refused(cluster: &Cluster, id: u64, data_dir: &Path, flags: 
 }
 
 /// The same with the addresses of another node.
-async fn refused_at(
+pub(crate) async fn refused_at(
     cluster: &Cluster,
     address: u64,
     id: u64,

@@ -12,7 +12,11 @@ use quorate_store::files::UNREADABLE_SECTOR;
 
 use crate::{
     LIMIT, PROGRAM,
-    disk::{damage::read, directories::refused, erasure::erasure},
+    disk::{
+        damage::read,
+        directories::{refused, refused_at},
+        erasure::erasure,
+    },
     eventually,
     failures::stored_log::metric,
     page,
@@ -101,6 +105,21 @@ async fn a_disk_that_fails_reads_at_the_start_changes_nothing_and_loses_nothing(
         overwrite(&file, &intact, 0);
     }
     assert_all_return(cluster).await;
+}
+
+#[tokio::test]
+async fn the_whole_directory_of_another_member_or_of_a_cluster_of_one_is_refused() {
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
+    let mut lone = Cluster::processes(PROGRAM, 1).await;
+    lone.stop(1).await;
+    cluster.stop(1).await;
+    let words = refused(&cluster, 1, lone.data_dir(1), &[]).await;
+    assert!(words.contains("knows another disk"), "{words}");
+
+    // Node 0 has no `--id`, like the settings in the guide.
+    cluster.stop(2).await;
+    let words = refused_at(&cluster, 1, 0, cluster.data_dir(2), &[]).await;
+    assert!(words.contains("belongs to node 2, not to node 1"), "{words}");
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ use quorate_proto::{
 };
 use quorate_runtime::Clock;
 use quorate_state_machine::{FIRST_LEVEL, UPGRADE_STEPS};
-use quorate_storage::{Bootstrap, DataDir, Identity, backup::StandbyDir};
+use quorate_storage::{Bootstrap, DataDir, Identity, KnownMembers, backup::StandbyDir};
 use quorate_types::{ClusterId, Duration, LogLimit, NodeId};
 
 /// The time limit for one address, once it is resolved and connected.
@@ -71,8 +71,52 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
 /// its successor has joined.
 pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
     let path = &config.given.data_dir;
+    if config.id.is_zero() {
+        let disk = DataDir::inspect(path).ok().flatten();
+        let listed_at = disk.and_then(|disk| config.initial_cluster.get(&disk.node_id));
+        let is_listed_elsewhere = listed_at.is_some_and(|address| *address != own_address(config));
+        return match listed_id(config) {
+            Some(listed) if is_listed_elsewhere => listed,
+            _ => NodeId::ZERO,
+        };
+    }
     let is_listed = config.initial_cluster.contains_key(&config.id);
     if is_listed && DataDir::has_joined(path) { NodeId::ZERO } else { config.id }
+}
+
+/// The peer address in this node's settings.
+fn own_address(config: &ValidConfig) -> String {
+    config.peer_advertise.clone().unwrap_or_else(|| config.peer_listen.to_string())
+}
+
+/// The id that the list of founders has for this node's address.
+fn listed_id(config: &ValidConfig) -> Option<NodeId> {
+    let own = own_address(config);
+    config.initial_cluster.iter().find(|(_, address)| **address == own).map(|(id, _)| *id)
+}
+
+/// Refuses the directory of a cluster of one in the place of a listed cluster's member. Such a
+/// directory needs no peer to lead, so no handshake would stop it from serving that cluster's clients.
+async fn check_lone_member(
+    config: &ValidConfig,
+    disk: Option<Identity>,
+    tls: Option<&Arc<Tls>>,
+) -> Result<(), Error> {
+    let path = &config.given.data_dir;
+    if !KnownMembers::read(path).is_ok_and(|known| known.peers.is_empty()) {
+        return Ok(());
+    }
+    match query_founders(config, disk, tls).await {
+        Some((member, response)) if response.taken && response.member_id != 0 => {
+            Err(Error::Refused(format!(
+                "the cluster at {member} knows another disk than {} for node {} at this address: \
+                 mount that; if this node belongs elsewhere, correct --initial-cluster and --join",
+                path.display(),
+                response.member_id
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Opens the data directory. If its id is then 0, the node has to [`join`].
@@ -91,6 +135,9 @@ pub(crate) async fn open(
              --initial-cluster, and then run `quorate cluster add` for the others",
             path.display()
         )));
+    }
+    if !is_new {
+        check_lone_member(config, disk, tls).await?;
     }
     let is_foreign = has_id && disk.is_some_and(|disk| disk.node_id != config.id);
     let checks_founders = is_new && (config.founds || config.join.is_empty());
@@ -152,9 +199,8 @@ async fn query_founders(
     disk: Option<Identity>,
     tls: Option<&Arc<Tls>>,
 ) -> Option<(String, CheckFounderResponse)> {
-    let own = config.peer_advertise.clone().unwrap_or_else(|| config.peer_listen.to_string());
-    let listed = config.initial_cluster.iter().find(|(_, address)| **address == own);
-    let ids = [disk.map(|disk| disk.node_id), Some(config.id), listed.map(|(id, _)| *id)];
+    let own = own_address(config);
+    let ids = [disk.map(|disk| disk.node_id), Some(config.id), listed_id(config)];
     let node = ids.into_iter().flatten().find(|id| !id.is_zero());
     let request = CheckFounderRequest {
         node_id: node.map_or(0, NodeId::value),
