@@ -24,8 +24,10 @@ use crate::{
     shared::TransportShared,
 };
 
-/// The time limit of a call. Longer than a vote may take, see [`super::service::VOTE_TIMEOUT`].
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit of a call, beyond any time for the peer's disk.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a voter may take to write its vote to disk. A candidate with a slow disk waits about as long.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Repairs leave this many of a link's permits for votes.
 const VOTE_PERMITS: usize = 4;
 
@@ -41,8 +43,12 @@ pub(crate) fn send(shared: &Arc<TransportShared>, to: NodeId, message: Message) 
     let inbox = Arc::clone(&started.inbox);
     let tasks = shared.tasks.clone();
     let stop = shared.stop.clone();
+    let limit = match &message {
+        Message::VoteRequest(request) if !request.pre_vote => CALL_TIMEOUT + VOTE_TIMEOUT,
+        _ => CALL_TIMEOUT,
+    };
     let call = async move {
-        let outcome = timeout(CALL_TIMEOUT, call(&shared, &inbox, to, message, channel));
+        let outcome = timeout(limit, call(&shared, &inbox, to, message, channel));
         let outcome = outcome.await.unwrap_or_else(|_| Err("no response".to_owned()));
         if let Err(reason) = outcome {
             debug!(peer = %to, reason, "call failed");

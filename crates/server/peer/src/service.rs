@@ -49,8 +49,8 @@ use crate::{
     snapshot::receive,
 };
 
-/// How long a voter may take to write its vote to disk.
-pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a voter may take for a pre-vote, which it does not write to disk.
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The server side of [`crate::PeerTransport`].
 #[derive(Clone, Debug)]
@@ -140,9 +140,10 @@ impl PeerService {
         if self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
+        let limit = if vote.pre_vote { PRE_VOTE_TIMEOUT } else { crate::calls::VOTE_TIMEOUT };
         self.shared.deliver(inbox, from, Message::VoteRequest(vote));
         let mut parked = parked;
-        let response = timeout(VOTE_TIMEOUT, &mut parked.answer);
+        let response = timeout(limit, &mut parked.answer);
         match self.shared.stop.run_until_cancelled(response).await {
             Some(Ok(Ok(vote))) => Ok(wire::vote_response_to_pb(identity, &vote)),
             None => Err(Status::unavailable("the node is shutting down")),

@@ -460,6 +460,40 @@ async fn a_vote_is_answered_when_the_voter_answers() {
 }
 
 #[tokio::test]
+async fn a_vote_that_waits_for_a_slow_disk_still_reaches_the_candidate() {
+    let (mut one, mut two) = pair().await;
+    let request = VoteRequest {
+        committed: Default::default(),
+        term: TERM,
+        last_index: LogIndex::ZERO,
+        last_term: Term::ZERO,
+        pre_vote: false,
+        leader_lost: false,
+        transfer: false,
+        call: 0,
+    };
+    one.transport.send(TWO, Message::VoteRequest(request));
+    let (_, arrived) = two.message().await;
+    let Message::VoteRequest(arrived) = arrived else { panic!("{arrived:?}") };
+    // This is the voter's disk.
+    tokio::time::sleep(crate::calls::CALL_TIMEOUT).await;
+    let vote = VoteResponse {
+        unverified: false,
+        outranks: false,
+        time: Default::default(),
+        committed: Default::default(),
+        term: TERM,
+        granted: true,
+        pre_vote: false,
+        reason: "",
+        call: arrived.call,
+        clock: CLOCK,
+    };
+    two.transport.send(ONE, Message::VoteResponse(vote.clone()));
+    assert_eq!(one.message().await, (TWO, Message::VoteResponse(VoteResponse { call: 0, ..vote })));
+}
+
+#[tokio::test]
 async fn a_vote_that_is_not_decided_in_time_is_no_refusal() {
     let (one, _two) = pair().await;
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
@@ -467,6 +501,7 @@ async fn a_vote_that_is_not_decided_in_time_is_no_refusal() {
         identity: Some(identity_of_two()),
         term: 9,
         candidate_id: 2,
+        pre_vote: true,
         ..Default::default()
     };
     let status = client.request_vote(request).await.unwrap_err();
