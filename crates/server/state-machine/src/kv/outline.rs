@@ -123,7 +123,8 @@ impl Outlined for DeleteRangeRequest {
             return Err(mismatch());
         };
         let mut reader = Reader { range, before: outline.revision_before, writes: None };
-        let prev_kvs = reader.replaced(&self.key, &self.range_end, self.prev_kv)?;
+        let has_keys = self.prev_kv && done.deleted > 0;
+        let prev_kvs = reader.replaced(&self.key, &self.range_end, has_keys)?;
         Ok(DeleteRangeResponse { prev_kvs, ..*done })
     }
 }

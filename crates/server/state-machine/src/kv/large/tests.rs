@@ -311,3 +311,16 @@ fn the_outline_of_the_first_write_has_no_previous_keys() {
     let completed = h.view().complete(&op, &outline).unwrap();
     assert_eq!(Some(completed), Harness::new().outcome(op).result);
 }
+
+#[test]
+fn the_outline_of_a_deletion_before_the_first_write_has_no_later_keys() {
+    let mut h = Harness::with(MachineConfig { outline_above: 0, ..Default::default() });
+    let request = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+    let op = Op::DeleteRange(request);
+    let Some(Answer::Outline(outline)) = h.outcome(op.clone()).result else {
+        panic!("the outcome is no outline")
+    };
+    h.outcome(Op::Put(PutRequest { key: "a".into(), ..Default::default() }));
+    let completed = h.view().complete(&op, &outline).unwrap();
+    assert_eq!(Some(completed), Harness::new().outcome(op).result);
+}
