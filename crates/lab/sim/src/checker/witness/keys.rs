@@ -181,7 +181,7 @@ impl<'j, 'a> Keys<'j, 'a> {
             }
         }
         for (revision, (line, mut keys)) in deleted {
-            keys.retain(|key| self.line(key).made_at(revision).is_none());
+            keys.retain(|key| !self.is_change_explained(key, revision));
             let Some(at) = self.open_deletion(&keys, revision, line) else { continue };
             if writes(self.checker.ops[at].call).iter().all(|(_, value)| value.is_none()) {
                 self.place(at, revision, line);
@@ -195,6 +195,15 @@ impl<'j, 'a> Keys<'j, 'a> {
                 self.line(key).add(Version { at: revision, value, op, sure: true, exact: true });
             }
         }
+    }
+
+    /// Whether a known operation may have changed a key at a revision. One that demands an absent key
+    /// has not deleted it.
+    fn is_change_explained(&self, key: &str, revision: u64) -> bool {
+        let version = self.lines.get(key).and_then(|line| line.made_at(revision));
+        let Some(version) = version else { return false };
+        let demands_absence = |op: usize| demands(self.checker.ops[op].call).contains(&(key, None));
+        version.value.is_some() || !version.op.is_some_and(demands_absence)
     }
 
     /// Finds the operation that wrote a value at a revision; reports a violation if there is none.
