@@ -27,7 +27,6 @@ enum Command {
 
 /// What can happen. The events are stored, so choose their names with care.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)] // An old program must not pass over a new field.
 enum Event {
     Deposited { amount: u64 },
     Withdrawn { amount: u64 },

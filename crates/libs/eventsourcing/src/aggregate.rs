@@ -9,7 +9,7 @@ use std::{
 use quorate_proto::event::v1::{Event, RecordedEvent};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{BoxError, clock, codec};
+use crate::{BoxError, UnknownField, UnknownType, clock, codec, error::Unknown};
 
 /// Something that changes only by events, such as an account. The type itself is the state, which is
 /// never stored except in snapshots: it follows from the events.
@@ -74,6 +74,13 @@ pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'sta
     /// without it. With snapshots, serde must not skip a field that `evolve` changes.
     const STATE_VERSION: u32 = 1;
 
+    /// Whether an event may have fields that [`Aggregate::Event`] lacks. By default such a field stops
+    /// loads, projections and process managers, because their results could be wrong without it.
+    ///
+    /// Allow them only in a program that needs no field that may be added. A load that has ignored a
+    /// field saves no snapshot. To drop a single field, see [`without_fields`].
+    const IGNORES_UNKNOWN_FIELDS: bool = false;
+
     /// What can be asked for.
     type Command: Clone + Send + Sync;
 
@@ -91,7 +98,8 @@ pub trait Aggregate: Default + Serialize + DeserializeOwned + Send + Sync + 'sta
     /// Why the command is rejected.
     fn decide(&self, command: Self::Command) -> Result<Vec<Self::Event>, Self::Rejection>;
 
-    /// The state after an event.
+    /// The state after an event. It also runs on new events before they are appended, so a panic
+    /// refuses the command.
     #[must_use]
     fn evolve(self, event: &Self::Event) -> Self;
 
@@ -129,11 +137,64 @@ const fn is_name(name: &str) -> bool {
     !bytes.is_empty() && bytes.len() <= 200
 }
 
-/// Decodes an event of an aggregate, after its conversion if it is old.
-pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event>, BoxError> {
-    match A::upcast(event)? {
-        Some(events) => Ok(events),
-        None => Ok(vec![codec::decode(event)?]),
+/// Reads an event without the `retired` fields, for [`Aggregate::upcast`]. Dots separate the names of
+/// nested fields, as in `items.note`.
+///
+/// ```
+/// use quorate_eventsourcing::{RecordedEvent, without_fields};
+///
+/// #[derive(Debug, PartialEq, serde::Deserialize)]
+/// enum Event {
+///     Deposited { amount: u64 },
+/// }
+///
+/// let data = Some(r#"{"amount": 5, "note": "rent"}"#.into());
+/// let old = RecordedEvent { r#type: "Deposited".into(), data, ..Default::default() };
+/// assert_eq!(without_fields::<Event>(&old, &["note"])?, Event::Deposited { amount: 5 });
+/// # Ok::<(), quorate_eventsourcing::BoxError>(())
+/// ```
+///
+/// # Errors
+/// [`UnknownField`] for any other field that `E` lacks, or why the event is no `E`.
+pub fn without_fields<E: DeserializeOwned>(
+    event: &RecordedEvent,
+    retired: &[&str],
+) -> Result<E, BoxError> {
+    let decoded = codec::decode(event)?;
+    match decoded.ignored_fields.into_iter().find(|field| !retired.contains(&field.as_str())) {
+        Some(field) => Err(UnknownField::of(event, field).into()),
+        None => Ok(decoded.event),
+    }
+}
+
+/// A stored event as the current events of an aggregate.
+pub(crate) struct Current<E> {
+    pub(crate) events: Vec<E>,
+    /// Whether data was dropped, as [`Aggregate::IGNORES_UNKNOWN_FIELDS`] allows.
+    pub(crate) has_ignored_field: bool,
+}
+
+/// Decodes an event of an aggregate, after its conversion if it is old. The error can be an
+/// [`UnknownField`].
+pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Current<A::Event>, BoxError> {
+    if let Some(events) = A::upcast(event)? {
+        return Ok(Current { events, has_ignored_field: false });
+    }
+    if !A::IGNORES_UNKNOWN_FIELDS {
+        return Ok(Current { events: vec![without_fields(event, &[])?], has_ignored_field: false });
+    }
+    let decoded = codec::decode(event)?;
+    let has_ignored_field = !decoded.ignored_fields.is_empty();
+    Ok(Current { events: vec![decoded.event], has_ignored_field })
+}
+
+/// Checks that an aggregate knows the type and the fields of an event. It may still be unreadable.
+pub(crate) fn check_known<A: Aggregate>(event: &RecordedEvent) -> Result<(), Unknown> {
+    let Err(error) = decode::<A>(event) else { return Ok(()) };
+    match error.downcast::<UnknownField>() {
+        Ok(unknown) => Err(Unknown::Field(*unknown)),
+        Err(_) if knows::<A>(event) => Ok(()),
+        Err(_) => Err(Unknown::Type(UnknownType::of(event))),
     }
 }
 
@@ -170,7 +231,7 @@ pub(crate) fn encode<A: Aggregate>(
     let read = decode::<A>(&stored);
     let RecordedEvent { r#type: kind, data, content_type, metadata, tags, .. } = stored;
     match read {
-        Ok(read) if read == slice::from_ref(event) => {
+        Ok(read) if read.events == slice::from_ref(event) => {
             Ok(Event { r#type: kind, data, content_type, metadata, tags, ..Event::default() })
         }
         Ok(_) => Err(format!("event \"{kind}\" differs after it was written and read").into()),

@@ -10,6 +10,7 @@ use serde::{
     de::{self, DeserializeOwned, Visitor, value::Error as Unsupported},
     forward_to_deserialize_any, ser,
 };
+use serde_ignored::Path;
 use serde_json::{Error, value::RawValue};
 
 /// The media type of payloads.
@@ -32,16 +33,24 @@ pub(crate) fn encode<E: Serialize>(event: &E) -> Result<(String, Option<Bytes>),
     }
 }
 
+/// An event as a program has read it.
+#[derive(Debug)]
+pub(crate) struct Decoded<E> {
+    pub(crate) event: E,
+    /// The fields of the payload that the type has no place for, such as `fee` or `items.note`.
+    pub(crate) ignored_fields: Vec<String>,
+}
+
 /// The reverse of [`encode`].
-pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<E, Error> {
+pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<Decoded<E>, Error> {
     let kind = serde_json::to_string(&event.r#type)?;
     let Some(data) = &event.data else {
         // The variant may have got its first field since; all fields have defaults then.
         let with_fields = format!("{{{kind}:{{}}}}");
         let redacted = "it was redacted; give its fields defaults, or convert it in `upcast`";
         let explain = |error| if event.redacted { de::Error::custom(redacted) } else { error };
-        return serde_json::from_str(&kind)
-            .or_else(|error| serde_json::from_str(&with_fields).map_err(|_| explain(error)));
+        return parse(kind.as_bytes())
+            .or_else(|error| parse(with_fields.as_bytes()).map_err(|_| explain(error)));
     };
     let mut text = Vec::with_capacity(kind.len() + data.len() + 3);
     text.push(b'{');
@@ -49,7 +58,32 @@ pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<E, Er
     text.push(b':');
     text.extend_from_slice(data);
     text.push(b'}');
-    serde_json::from_slice(&text)
+    parse(&text)
+}
+
+fn parse<E: DeserializeOwned>(json: &[u8]) -> Result<Decoded<E>, Error> {
+    let mut reader = serde_json::Deserializer::from_slice(json);
+    let mut ignored_fields = Vec::new();
+    let note = |path: Path<'_>| ignored_fields.push(keys_of(&path).join("."));
+    let event = serde_ignored::deserialize(&mut reader, note)?;
+    reader.end()?;
+    Ok(Decoded { event, ignored_fields })
+}
+
+/// The keys on a path, without the positions in lists.
+fn keys_of<'a>(path: &'a Path<'_>) -> Vec<&'a str> {
+    match path {
+        Path::Root => Vec::new(),
+        Path::Map { parent, key } => {
+            let mut keys = keys_of(parent);
+            keys.push(key);
+            keys
+        }
+        Path::Seq { parent, .. }
+        | Path::Some { parent }
+        | Path::NewtypeStruct { parent }
+        | Path::NewtypeVariant { parent } => keys_of(parent),
+    }
 }
 
 /// The names of an enum's variants; none if the type is no enum.
@@ -120,12 +154,52 @@ mod tests {
     fn an_event_is_stored_by_its_variant_and_read_back() {
         let opened = Event::Opened { owner: "\"Ada\" }".into() };
         for event in [opened, Event::Paid(7), Event::Moved(1, 2), Event::Closed] {
-            assert_eq!(decode::<Event>(&recorded(&event)).expect("it was stored"), event);
+            assert_eq!(decode::<Event>(&recorded(&event)).expect("it was stored").event, event);
         }
         let paid = recorded(&Event::Paid(7));
         assert_eq!((paid.r#type.as_str(), paid.data.as_deref()), ("paid-in", Some(&b"7"[..])));
         assert_eq!(recorded(&Event::Closed).data, None);
         assert_eq!(variants::<Event>(), ["Opened", "paid-in", "Moved", "Closed"]);
+    }
+
+    #[test]
+    fn ignored_fields_are_reported_except_in_the_shapes_that_the_guide_names() {
+        #[derive(Deserialize)]
+        struct Item {}
+        #[derive(Deserialize)]
+        #[serde(tag = "kind")]
+        enum Tagged {
+            Plain {},
+        }
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum Untagged {
+            Plain {},
+        }
+        #[derive(Deserialize)]
+        #[expect(dead_code, reason = "only the ignored fields are examined")]
+        enum Shapes {
+            Fields {},
+            Nested(BTreeMap<String, Vec<Option<Item>>>),
+            Flattened {
+                #[serde(flatten)]
+                _item: Item,
+            },
+            Tagged(Tagged),
+            Untagged(Untagged),
+        }
+        for (kind, data, expected) in [
+            ("Fields", r#"{"new": 1}"#, "new"),
+            ("Nested", r#"{"items": [null, {"new": 1}]}"#, "items.new"),
+            ("Flattened", r#"{"new": 1}"#, ""),
+            ("Tagged", r#"{"kind": "Plain", "new": 1}"#, ""),
+            ("Untagged", r#"{"new": 1}"#, ""),
+        ] {
+            let data = Some(Bytes::from_static(data.as_bytes()));
+            let event = RecordedEvent { r#type: kind.into(), data, ..RecordedEvent::default() };
+            let decoded = decode::<Shapes>(&event).expect("it fits");
+            assert_eq!(decoded.ignored_fields.concat(), expected, "{kind}");
+        }
     }
 
     #[test]
@@ -138,7 +212,7 @@ mod tests {
             },
         }
         let closed = decode::<Later>(&recorded(&Event::Closed)).expect("it has a default");
-        assert_eq!(closed, Later::Closed { reason: String::new() });
+        assert_eq!(closed.event, Later::Closed { reason: String::new() });
     }
 
     #[test]

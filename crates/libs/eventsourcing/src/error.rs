@@ -1,6 +1,6 @@
 //! What can fail: the store, a conversion, or a command that is rejected.
 
-use std::{error::Error as StdError, fmt};
+use std::{error::Error as StdError, fmt, time::Duration};
 
 use quorate_client::Reason;
 use quorate_proto::event::v1::RecordedEvent;
@@ -69,6 +69,12 @@ pub enum Error {
     /// The aggregate or the query has an event of a type that this program does not know.
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
+    /// An event has a field that this program would drop.
+    #[error(transparent)]
+    UnknownField(#[from] UnknownField),
+    /// The earlier commands of this process on the aggregate have taken this long; nothing was appended.
+    #[error("the command has waited {0:?} for earlier ones on its aggregate, and was not executed")]
+    QueueTimeout(Duration),
     /// The state may depend on events that were removed.
     #[error(transparent)]
     Gap(#[from] Gap),
@@ -127,6 +133,49 @@ impl UnknownType {
     pub(crate) fn of(event: &RecordedEvent) -> Self {
         let RecordedEvent { stream, version, position, r#type: kind, .. } = event;
         Self { stream: stream.clone(), version: *version, position: *position, kind: kind.clone() }
+    }
+}
+
+/// An event with a field for which this program's type has no place. Newer code has probably written it.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error(
+    "event {version} of stream \"{stream}\", at position {position} and of type \"{kind}\", has the \
+     unknown field \"{field}\"; run a program that knows this field, or retire it in `upcast`"
+)]
+pub struct UnknownField {
+    /// The event's stream.
+    pub stream: String,
+    /// The event's version.
+    pub version: u64,
+    /// The event's position.
+    pub position: u64,
+    /// The event's type.
+    pub kind: String,
+    /// The first such field. Dots separate the names of nested fields, as in `items.note`.
+    pub field: String,
+}
+
+impl UnknownField {
+    pub(crate) fn of(event: &RecordedEvent, field: String) -> Self {
+        let UnknownType { stream, version, position, kind } = UnknownType::of(event);
+        Self { stream, version, position, kind, field }
+    }
+}
+
+/// What this program does not know about an event. No further attempt can succeed.
+#[derive(Clone, Debug)]
+pub(crate) enum Unknown {
+    Type(UnknownType),
+    Field(UnknownField),
+}
+
+impl Unknown {
+    /// The same as an error of a repository, a projector or a process manager.
+    pub(crate) fn into_error<E: From<UnknownType> + From<UnknownField>>(self) -> E {
+        match self {
+            Self::Type(unknown) => unknown.into(),
+            Self::Field(unknown) => unknown.into(),
+        }
     }
 }
 

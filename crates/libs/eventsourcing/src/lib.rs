@@ -29,9 +29,10 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use aggregate::Aggregate;
+pub use aggregate::{Aggregate, without_fields};
 pub use error::{
-    BoxError, CommandError, DecodeError, Error, Gap, Restored, StoreError, UnknownType,
+    BoxError, CommandError, DecodeError, Error, Gap, Restored, StoreError, UnknownField,
+    UnknownType,
 };
 pub use load::At;
 pub use memory::MemoryStore;

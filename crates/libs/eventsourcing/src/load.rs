@@ -7,7 +7,9 @@ use quorate_proto::event::v1::{ReadRequest, RecordedEvent};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Aggregate, DecodeError, Error, Gap, Recorded, Store, StoreError, aggregate, gaps,
+    Aggregate, DecodeError, Error, Gap, Recorded, Store, StoreError,
+    aggregate::{self, Current},
+    gaps,
     recorded::time_of,
     snapshot::{self, Folded, LastEvent},
     store::first_event,
@@ -42,7 +44,9 @@ impl At {
 impl<A: Aggregate> Folded<A> {
     /// Applies an event, but leaves the version to the caller.
     pub(crate) fn evolve(&mut self, event: RecordedEvent) -> Result<(), Error> {
-        for event in decode::<A>(&event)? {
+        let current = decode::<A>(&event)?;
+        self.has_ignored_field |= current.has_ignored_field;
+        for event in current.events {
             self.loaded.state = std::mem::take(&mut self.loaded.state).evolve(&event);
         }
         let command = event.tags.iter().rfind(|tag| tag.starts_with(COMMAND_TAG));
@@ -75,13 +79,10 @@ impl<A: Aggregate> Folded<A> {
     }
 }
 
-pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event>, Error> {
-    aggregate::decode::<A>(event).map_err(|error| {
-        if aggregate::knows::<A>(event) {
-            DecodeError::new(event, error).into()
-        } else {
-            crate::UnknownType::of(event).into()
-        }
+pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Current<A::Event>, Error> {
+    aggregate::decode::<A>(event).map_err(|error| match aggregate::check_known::<A>(event) {
+        Ok(()) => DecodeError::new(event, error).into(),
+        Err(unknown) => unknown.into_error(),
     })
 }
 

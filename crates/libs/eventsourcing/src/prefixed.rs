@@ -1,5 +1,7 @@
 //! A prefix for all names that the library uses in a cluster, so that it fits into a namespace.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -114,6 +116,10 @@ impl Store for Prefixed {
 
     fn location(&self) -> String {
         self.client.location() + &self.prefix
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        Some(self.client.timeout())
     }
 
     fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {

@@ -29,12 +29,15 @@ impl Recorded {
     /// The event as events of this aggregate, old ones converted; empty if it belongs to another one.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If it cannot be read, or has [an unknown field](Aggregate::IGNORES_UNKNOWN_FIELDS).
     pub fn of<A: Aggregate>(&self) -> Result<Vec<A::Event>, DecodeError> {
         if self.id_of::<A>().is_none() {
             return Ok(Vec::new());
         }
-        aggregate::decode::<A>(&self.event).map_err(|error| DecodeError::new(&self.event, error))
+        match aggregate::decode::<A>(&self.event) {
+            Ok(current) => Ok(current.events),
+            Err(error) => Err(DecodeError::new(&self.event, error)),
+        }
     }
 
     /// The id of the aggregate to which the event belongs; `None` if it is of another kind.

@@ -9,6 +9,7 @@ use quorate_proto::event::v1::{
 use quorate_resilience::backoff::{self, Backoff};
 use quorate_runtime::catch_panic_async;
 use quorate_types::Rng;
+use tokio::time::timeout;
 
 use crate::{
     Aggregate, At, CommandError, Error, Loaded, Recorded, Restored, Scope, Store, StoreError,
@@ -121,14 +122,14 @@ impl Repository {
     /// command was faster.
     ///
     /// The commands of this process on one aggregate, or on queries with a common tag, run one at a time
-    /// in the order of their arrival. A command waits for those before it without a time limit.
+    /// in the order of their arrival. A command waits for those before it up to the [`Store::timeout`].
     ///
     /// Not cancel-safe: if dropped, the command may or may not take effect.
     ///
     /// # Errors
     /// The rejection; [`Error::Contention`] after all attempts; [`StoreError::Unknown`] if the events
-    /// may have been appended; [`Error::Encode`] if an event would not be the same when it is read; or as
-    /// [`Repository::load`].
+    /// may have been appended; [`Error::Encode`] if an event would not be the same when it is read;
+    /// [`Error::Panic`] if `decide` or `evolve` panics; [`Error::QueueTimeout`]; or as [`Repository::load`].
     pub async fn execute<A: Aggregate>(
         &self,
         scope: impl Into<Scope>,
@@ -163,7 +164,11 @@ impl Repository {
         command: A::Command,
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
-        let _turn = queue::enter(self.store.location(), scope.queues::<A>()).await;
+        let turn = queue::enter(self.store.location(), scope.queues::<A>());
+        let _turn = match self.store.timeout() {
+            Some(limit) => timeout(limit, turn).await.map_err(|_| Error::QueueTimeout(limit))?,
+            None => turn.await,
+        };
         catch_panic_async(self.run_with_retries::<A>(scope, command, once))
             .await
             .map_err(Error::from)?
@@ -272,6 +277,8 @@ impl Repository {
             condition: (!condition.none_match.is_empty()).then_some(condition),
             ..AppendRequest::default()
         };
+        // An event on which `evolve` panics would stop every later load.
+        let _next_state = events.iter().fold(loaded.state, A::evolve);
         let position = self.append(request, once).await?;
         Ok(Committed { events, position, repeated: false })
     }
@@ -310,7 +317,7 @@ impl Repository {
         for event in self.store.read(request).try_concat().await? {
             position = event.position;
             if event.stream == stream {
-                events.extend(decode::<A>(&event)?);
+                events.extend(decode::<A>(&event)?.events);
                 continue;
             }
             return Ok(Some(match once.recorded::<A>(stream, event)? {
@@ -334,7 +341,8 @@ impl Repository {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// If the store cannot be read, or an event cannot be decoded. [`Error::Gap`] if the stream was
+    /// If the store cannot be read, or an event cannot be decoded. [`Error::UnknownType`] or
+    /// [`Error::UnknownField`] if this program would drop data of an event. [`Error::Gap`] if the stream was
     /// deleted, or has lost events that no snapshot includes. See also [`Scope::query`].
     pub async fn load<A: Aggregate>(&self, scope: impl Into<Scope>) -> Result<Loaded<A>, Error> {
         Ok(catch_panic_async(self.current(&scope.into())).await??.loaded)
@@ -348,6 +356,7 @@ impl Repository {
         let snapshots = self.snapshot_every > 0;
         let (folded, before) = self.source(stream).current::<A>(snapshots).await?;
         if snapshots
+            && !folded.has_ignored_field
             && folded.loaded.version - before.version >= self.snapshot_every
             && let Err(error) = self.save(stream, &folded, before).await
         {
@@ -362,8 +371,8 @@ impl Repository {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// As [`Repository::load`]; [`Error::Encode`] if the state would not be the same when it is read;
-    /// [`Error::Store`] if it has more than 1.5 MiB.
+    /// As [`Repository::load`]; [`Error::Encode`] if the state would not be the same when it is read,
+    /// or lacks an ignored field; [`Error::Store`] if it has more than 1.5 MiB.
     pub async fn save_snapshot<A: Aggregate>(&self, id: &str) -> Result<u64, Error> {
         let stream = &Scope::from(id).stream::<A>();
         let save = async {

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fmt::{Debug, Display},
-    marker::PhantomData,
 };
 
 use crate::{
@@ -28,7 +27,7 @@ pub struct Scenario<A> {
 #[must_use = "`then` or `then_rejected` checks the outcome"]
 pub struct Outcome<A: Aggregate> {
     decided: Result<Vec<A::Event>, A::Rejection>,
-    aggregate: PhantomData<A>,
+    state: A,
 }
 
 impl<A: Aggregate> Scenario<A> {
@@ -49,7 +48,7 @@ impl<A: Aggregate> Scenario<A> {
 
     /// A command is decided.
     pub fn when(self, command: A::Command) -> Outcome<A> {
-        Outcome { decided: self.state.decide(command), aggregate: PhantomData }
+        Outcome { decided: self.state.decide(command), state: self.state }
     }
 }
 
@@ -60,7 +59,7 @@ where
     /// Asserts that the command causes exactly these events.
     ///
     /// # Panics
-    /// If it does not, or if an event cannot be stored.
+    /// If it does not, if an event cannot be stored, or if `evolve` panics on one.
     #[track_caller]
     pub fn then(self, expected: impl IntoIterator<Item = A::Event>) {
         let expected: Vec<_> = expected.into_iter().collect();
@@ -68,6 +67,7 @@ where
             Ok(events) => {
                 assert_eq!(events, expected);
                 events.iter().for_each(check::<A>);
+                let _next_state = events.iter().fold(self.state, A::evolve);
             }
             Err(rejection) => panic!("expected {expected:?}, but it was rejected: {rejection}"),
         }

@@ -5,11 +5,11 @@
 
 use quorate_proto::event::v1::{EventFilter, RecordedEvent};
 
-use crate::{Aggregate, UnknownType, aggregate, gaps::Tolerance};
+use crate::{Aggregate, aggregate, error::Unknown, gaps::Tolerance};
 
 /// Selects events for a projection or a process manager.
 ///
-/// The reader stops at a type that the aggregate does not know, and if selected events were removed
+/// The reader stops at a type or a field that the aggregate does not know, and if selected events were removed
 /// before it read them. [`Selection::ignore`] and [`Selection::allow_gaps`] declare exceptions.
 #[derive(Clone, Debug, Default)]
 #[must_use]
@@ -24,7 +24,7 @@ pub struct Selection {
 #[derive(Clone, Debug)]
 struct Selected {
     prefix: String,
-    knows: fn(&RecordedEvent) -> bool,
+    check_known: fn(&RecordedEvent) -> Result<(), Unknown>,
 }
 
 /// Types of events that a reader passes over, each with the prefix of its streams.
@@ -52,8 +52,7 @@ impl Selection {
     /// Also the events of another kind of aggregate.
     pub fn and<A: Aggregate>(mut self) -> Self {
         let prefix = aggregate::prefix::<A>();
-        let knows = aggregate::knows::<A>;
-        self.aggregates.push(Selected { prefix, knows });
+        self.aggregates.push(Selected { prefix, check_known: aggregate::check_known::<A> });
         self
     }
 
@@ -87,13 +86,12 @@ impl Selection {
     }
 
     /// Whether the reader gets an event.
-    pub(crate) fn selects(&self, event: &RecordedEvent) -> Result<bool, UnknownType> {
+    pub(crate) fn selects(&self, event: &RecordedEvent) -> Result<bool, Unknown> {
         if self.ignored.contains(event) {
             return Ok(false);
         }
         match self.aggregates.iter().find(|kind| event.stream.starts_with(&kind.prefix)) {
-            Some(kind) if (kind.knows)(event) => Ok(true),
-            Some(_) => Err(UnknownType::of(event)),
+            Some(kind) => (kind.check_known)(event).map(|()| true),
             None if self.aggregates.is_empty() && self.others.is_empty() => Ok(true),
             None => Ok(self.others.iter().any(|filter| matches(filter, event))),
         }

@@ -38,6 +38,8 @@ pub(crate) struct Folded<A> {
     pub(crate) last: Option<LastEvent>,
     /// Hashes of the tags of the last commands with ids, so that a trim does not repeat them.
     pub(crate) commands: VecDeque<u64>,
+    /// Whether an event had a field that this program dropped. Newer code must not inherit that state.
+    pub(crate) has_ignored_field: bool,
 }
 
 /// A saved state.
@@ -57,6 +59,9 @@ struct Snapshot<S> {
 
 /// The snapshot of an aggregate.
 pub(crate) fn write<A: Aggregate>(folded: &Folded<A>) -> Result<Bytes, BoxError> {
+    if folded.has_ignored_field {
+        return Err("the state lacks fields of events that this program ignores".into());
+    }
     let Loaded { state, version, position } = &folded.loaded;
     let snapshot = Snapshot {
         state_version: A::STATE_VERSION,
@@ -102,5 +107,6 @@ pub(crate) fn read<A: Aggregate>(bytes: &[u8]) -> Option<Folded<A>> {
         loaded,
         last,
         commands,
+        has_ignored_field: false,
     })
 }

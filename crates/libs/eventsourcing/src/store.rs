@@ -1,6 +1,6 @@
 //! What the library needs of an event store.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -66,6 +66,11 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// Where the store is, such as an address. The commands of a process on one aggregate queue if
     /// their stores have the same location.
     fn location(&self) -> String;
+
+    /// The time limit of a call, if there is one. It also ends a command's wait in its queue.
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
 
     /// Lists the streams with a prefix, with their `name`, `version`, `first_version`, `last_position`,
     /// `create_time`, and whether their `limits` compact them. `last_removed_position` and `deleted_version` may be 0.
@@ -185,6 +190,10 @@ impl Store for Client {
 
     fn location(&self) -> String {
         self.endpoints().into_iter().min().unwrap_or_default()
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        Some(Self::timeout(self))
     }
 
     fn streams(&self, prefix: &str) -> Batches<Vec<Stream>> {

@@ -1,6 +1,7 @@
 //! Tests with a store in memory, which can fail.
 
 mod commands;
+mod fields;
 mod projections;
 mod snapshots;
 
@@ -10,6 +11,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -65,7 +67,7 @@ impl Aggregate for Account {
 
     fn evolve(self, event: &Event) -> Self {
         let balance = match event {
-            Event::Deposited(amount) => self.balance + amount,
+            Event::Deposited(amount) => self.balance.checked_add(*amount).expect("it fits"),
             Event::Withdrawn { amount } => self.balance - amount,
         };
         Self { balance }
@@ -98,6 +100,7 @@ struct Flaky {
     script: Vec<SubscribeResponse>,
     /// Whether it no longer knows its deletions.
     forgets: bool,
+    timeout: Option<Duration>,
 }
 
 #[async_trait]
@@ -134,6 +137,10 @@ impl Store for Flaky {
 
     async fn identity(&self) -> Result<String, StoreError> {
         self.inner.identity().await
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        self.timeout
     }
 
     fn location(&self) -> String {

@@ -29,7 +29,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     BoxError, Gap, Panic, Parked, Prefixed, Recorded, Repository, Restored, RunStatus, Selection,
-    Store, StoreError, UnknownType, clock,
+    Store, StoreError, UnknownField, UnknownType, clock,
+    error::Unknown,
     error::is_final,
     gaps::{self, Tolerance},
     process::steps::{Due, Process, Steps, Timer},
@@ -68,6 +69,9 @@ pub enum ProcessError {
     /// An event has a type that this program does not know. Another process gets it next.
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
+    /// An event has a field that this program does not know. Another process gets it next.
+    #[error(transparent)]
+    UnknownField(#[from] UnknownField),
     /// Events were removed before they were handled. See [`ProcessManager::accept_gaps`] and
     /// [`Selection::allow_gaps`].
     #[error("{0}; to continue without them, call `accept_gaps`, or `allow_gaps` on the selection")]
@@ -177,7 +181,7 @@ impl<P: Process> ProcessManager<P> {
         error
     }
 
-    /// Parks the event at a position the next time that it fails, panics or has an unknown type. The
+    /// Parks the event at a position the next time that it fails, panics or has an unknown type or field. The
     /// stream `eventsourcing/processes/NAME` records that with the reason, and the consumer group keeps
     /// the event for a replay.
     ///
@@ -323,8 +327,8 @@ impl<P: Process> Run<'_, P> {
             {
                 let event = cluster.strip(delivery.event.unwrap_or_default());
                 if !records.is_parked(event.position).await? {
-                    // Called for its error: a type that is still unknown stops this run.
-                    self.selection.selects(&event)?;
+                    // Called for its error: a type or field that is still unknown stops this run.
+                    self.selection.selects(&event).map_err(Unknown::into_error::<ProcessError>)?;
                     let replay = SettleParkedRequest {
                         group: group.clone(),
                         positions: vec![event.position],
@@ -437,7 +441,7 @@ impl<P: Process> Run<'_, P> {
         if event.key.is_some() && self.selection.tolerance < Tolerance::All {
             self.manager.retry(|| self.check_compaction(&event.stream)).await?;
         }
-        if !self.selection.selects(&event)? {
+        if !self.selection.selects(&event).map_err(Unknown::into_error::<ProcessError>)? {
             return Ok(Ok(()));
         }
         // Unlike its position, an event's id stays the same when the event is imported elsewhere.
@@ -445,7 +449,7 @@ impl<P: Process> Run<'_, P> {
         let event = Recorded::new(event, replayed);
         let steps = self.steps(&cause, event.time());
         let reacted = self.manager.process.on_event(&event, &steps).await;
-        steps.unknown.into_inner().map_or(Ok(reacted), |unknown| Err(unknown.into()))
+        steps.unknown.into_inner().map_or(Ok(reacted), |unknown| Err(unknown.into_error()))
     }
 
     async fn check_compaction(&self, stream: &str) -> Result<(), ProcessError> {
@@ -526,7 +530,7 @@ impl<P: Process> Run<'_, P> {
         let ran =
             catch_panic_async(async { process.on_timer(&Timer { data }, &steps).await }).await?;
         if let Some(unknown) = steps.unknown.into_inner() {
-            return Err(unknown.into());
+            return Err(unknown.into_error());
         }
         match ran {
             Ok(()) => {

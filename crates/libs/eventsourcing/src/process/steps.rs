@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     Aggregate, BoxError, CommandError, Committed, Recorded, Repository, Scope, Selection,
-    once::Once, repository::check_identity,
+    error::Unknown, once::Once, repository::check_identity,
 };
 
 /// The keys of timers have 16 digits for milliseconds since 1970.
@@ -71,8 +71,8 @@ pub struct Steps {
     /// When it happened.
     pub(super) time: SystemTime,
     pub(super) next: AtomicU64,
-    /// The first unknown type that a command has met. No further attempt of this program can succeed.
-    pub(super) unknown: std::sync::OnceLock<crate::UnknownType>,
+    /// The first unknown type or field that a command has met.
+    pub(super) unknown: std::sync::OnceLock<Unknown>,
 }
 
 impl Steps {
@@ -80,8 +80,8 @@ impl Steps {
     /// also a rejection.
     ///
     /// # Errors
-    /// The rejection, or a failure. Return the failure, so that the event is delivered again. An event of
-    /// an unknown type in the aggregate stops the process manager.
+    /// The rejection, or a failure. Return the failure, so that the event is delivered again. An event with
+    /// an unknown type or field in the aggregate stops the process manager.
     pub async fn execute<A: Aggregate>(
         &self,
         scope: impl Into<Scope> + Send,
@@ -90,8 +90,14 @@ impl Steps {
         let id = self.next();
         let once = Once { id: &id, reacts_in: Some(&self.identity) };
         let outcome = self.repository.run::<A>(&scope.into(), command, Some(once)).await;
-        if let Err(CommandError::Failed(crate::Error::UnknownType(unknown))) = &outcome {
-            self.unknown.get_or_init(|| unknown.clone());
+        match &outcome {
+            Err(CommandError::Failed(crate::Error::UnknownType(unknown))) => {
+                self.unknown.get_or_init(|| Unknown::Type(unknown.clone()));
+            }
+            Err(CommandError::Failed(crate::Error::UnknownField(unknown))) => {
+                self.unknown.get_or_init(|| Unknown::Field(unknown.clone()));
+            }
+            _ => {}
         }
         outcome
     }

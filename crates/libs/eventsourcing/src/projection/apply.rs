@@ -10,7 +10,7 @@ use quorate_types::plant;
 
 use crate::{
     BoxError, Checkpoint, Origin, Progress, Projection, ProjectionError, Recorded, Selection,
-    ViewError, Views, gaps::Tolerance, projection::origin::digest,
+    ViewError, Views, error::Unknown, gaps::Tolerance, projection::origin::digest,
 };
 
 /// What a projection changes in a kind of view.
@@ -273,7 +273,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
         replayed: bool,
     ) -> Result<(), ProjectionError> {
         let apply = async {
-            if selection.selects(event)? {
+            if selection.selects(event).map_err(Unknown::into_error::<ProjectionError>)? {
                 let recorded = Recorded::new(event.clone(), replayed);
                 let applied = self.projection.apply(view, &recorded).await;
                 applied.map_err(|source| failed(event, source))?;

@@ -1,6 +1,8 @@
 //! Why a view or a projection fails.
 
-use crate::{BoxError, Gap, Panic, Restored, StoreError, UnknownType, error::is_final};
+use crate::{
+    BoxError, Gap, Panic, Restored, StoreError, UnknownField, UnknownType, error::is_final,
+};
 
 /// Why a transaction was not saved.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +34,9 @@ pub enum ProjectionError {
     /// An event has a type that this program does not know. The view includes all events before it.
     #[error(transparent)]
     UnknownType(#[from] UnknownType),
+    /// An event has a field that this program does not know. The view includes all events before it.
+    #[error(transparent)]
+    UnknownField(#[from] UnknownField),
     /// Events were removed before the view got them. See [`crate::Projector::accept_gaps`] and
     /// [`crate::Selection::allow_gaps`].
     #[error(

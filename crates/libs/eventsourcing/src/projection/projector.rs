@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     Batches, Checkpoint, Origin, Parked, Progress, Projection, ProjectionError, RunStatus,
-    Selection, Store, StoreError, UnknownType, ViewError, Views, clock,
+    Selection, Store, StoreError, UnknownField, UnknownType, ViewError, Views, clock,
     gaps::Tolerance,
     projection::{
         apply::{Applier, Batch, Target},
@@ -318,7 +318,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             match outcome {
                 Err(
                     ProjectionError::Event { position, .. }
-                    | ProjectionError::UnknownType(UnknownType { position, .. }),
+                    | ProjectionError::UnknownType(UnknownType { position, .. })
+                    | ProjectionError::UnknownField(UnknownField { position, .. }),
                 ) if !parked.contains(&position) && self.records.is_parked(position).await? => {
                     tracing::warn!(projection = P::NAME, position, "parked event passed over");
                     parked.push(position);

@@ -1,6 +1,6 @@
 //! Commands: what is refused before the append, command ids, queries, and the queue.
 
-use std::{collections::HashSet, pin::pin, sync::atomic::Ordering};
+use std::{collections::HashSet, pin::pin, sync::atomic::Ordering, time::Duration};
 
 use futures_util::{FutureExt as _, future::join_all};
 use serde::{Deserialize, Serialize};
@@ -196,6 +196,29 @@ async fn commands_of_one_process_queue_also_with_separate_repositories() {
     let taken = |result: &&Result<_, _>| matches!(result, Err(CommandError::Rejected(_)));
     assert_eq!((outcomes[0].is_ok(), outcomes.iter().filter(taken).count()), (true, 19));
     assert_eq!(queue::count(&store.location()), 0, "an idle aggregate has no queue");
+}
+
+#[tokio::test]
+async fn a_command_that_waits_in_the_queue_ends_at_the_timeout_without_an_effect() {
+    let limit = Duration::from_millis(10);
+    let store = Flaky { timeout: Some(limit), ..Flaky::default() };
+    let repository = store.process(0);
+    let mut stuck = Box::pin(repository.execute::<Account>("a", Command::Deposit(1)));
+    assert!((&mut stuck).now_or_never().is_none());
+    let waiting = repository.execute::<Account>("a", Command::Deposit(2));
+    let ended = tokio::time::timeout(Duration::from_secs(30), waiting).await.expect("it ends");
+    assert!(matches!(failure(ended), Error::QueueTimeout(waited) if waited == limit));
+    stuck.await.expect("the limit does not end a command that runs");
+    assert_eq!(balance(&repository, "a").await, 1);
+}
+
+#[tokio::test]
+async fn a_command_whose_event_makes_evolve_panic_is_refused() {
+    let repository = Flaky::default().process(0);
+    repository.execute::<Account>("a", Command::Deposit(1)).await.expect("it fits");
+    let overflow = repository.execute::<Account>("a", Command::Deposit(u64::MAX)).await;
+    assert!(matches!(failure(overflow), Error::Panic(_)));
+    assert_eq!(balance(&repository, "a").await, 1);
 }
 
 #[tokio::test]
