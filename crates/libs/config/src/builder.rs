@@ -86,15 +86,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     /// `poolSize` or `pool-size`. Numbers, booleans, lists and tables are written as JSON; a field
     /// that needs a string gets the text unchanged.
     ///
-    /// A variable with the prefix that matches no field is an error, unless the prefix is empty.
+    /// Other programs may use the prefix too, as Kubernetes does for `APP_SERVICE_HOST`. So a variable
+    /// that matches no field is only logged, and listed in [`Snapshot::unknown_variables`].
     pub fn env(self, prefix: &str) -> Self {
-        self.add_variables(prefix, prefix.is_empty())
+        self.add_variables(prefix, true)
     }
 
-    /// As [`Builder::env`], for a prefix that other programs use too. A variable that matches no
-    /// field is only logged, and listed in [`Snapshot::unknown_variables`].
-    pub fn lenient_env(self, prefix: &str) -> Self {
-        self.add_variables(prefix, true)
+    /// As [`Builder::env`], but a variable that matches no field is an error, so a misspelt one stops
+    /// the start.
+    pub fn strict_env(self, prefix: &str) -> Self {
+        self.add_variables(prefix, false)
     }
 
     fn add_variables(mut self, prefix: &str, is_lenient: bool) -> Self {
@@ -175,8 +176,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     /// [`Config`] is dropped.
     ///
     /// # Errors
-    /// If a layer cannot be read or parsed, the merged layers are no `T`, a variable matches no
-    /// field, or a rule fails. Also if a rule or the `Deserialize` of `T` panics.
+    /// If a layer cannot be read or parsed, the merged layers are no `T`, a strict variable matches
+    /// no field, or a rule fails. Also if a rule or the `Deserialize` of `T` panics.
     pub async fn start(mut self) -> Result<Config<T>, Error> {
         #[cfg(feature = "client")]
         let mut copy = match self.local_copy.take() {

@@ -60,7 +60,7 @@ pub struct Snapshot<T> {
     /// The fields that the layers set, by paths such as `db.port`. A list is one field, and a key
     /// with a dot is in quotes. Defaults of `serde` attributes are not listed.
     pub fields: BTreeMap<String, Field>,
-    /// The variables of [`Builder::lenient_env`](crate::Builder::lenient_env) that match no field.
+    /// The variables of [`Builder::env`](crate::Builder::env) that match no field.
     pub unknown_variables: Vec<Source>,
 }
 

@@ -208,7 +208,7 @@ fn miss(path: &[Step], names: Option<&[&str]>) -> Miss {
     let known = names.map(|names| format!(" of `{}`", names.join("`, `"))).unwrap_or_default();
     let reason = format!(
         "it matches no field{known}; correct its name, in which `__` separates the levels, or \
-         allow such variables with `lenient_env`"
+         use `env` in place of `strict_env`"
     );
     Miss { fault: Fault::at(path.join("."), reason), is_certain: names.is_some() }
 }

@@ -229,7 +229,10 @@ fn a_prefix_ends_with_an_underscore_in_any_case() {
     ] {
         assert_eq!(crate::variable::strip_prefix(prefix, name), rest);
     }
-    let error = Config::<Settings>::builder().defaults(defaults()).env("CARGO_PKG").load();
+    let builder = || Config::<Settings>::builder().defaults(defaults());
+    let loaded = builder().env("CARGO_PKG").load().expect("others may share the prefix");
+    assert!(loaded.unknown_variables.contains(&Source::Variable("CARGO_PKG_AUTHORS".into())));
+    let error = builder().strict_env("CARGO_PKG").load();
     assert!(
         error.unwrap_err().to_string().starts_with("variable CARGO_PKG_AUTHORS: it matches no")
     );
