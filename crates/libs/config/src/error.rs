@@ -62,11 +62,13 @@ pub struct Fault {
 }
 
 impl Fault {
-    pub(crate) fn new(reason: impl fmt::Display) -> Self {
+    /// A fault of the syntax or of the whole value. The reason becomes one line.
+    pub fn new(reason: impl fmt::Display) -> Self {
         Self::at("", reason)
     }
 
-    pub(crate) fn at(path: impl Into<String>, reason: impl fmt::Display) -> Self {
+    /// A fault of the field at `path`. The reason becomes one line.
+    pub fn at(path: impl Into<String>, reason: impl fmt::Display) -> Self {
         Self { path: path.into(), reason: reason.to_string().trim().replace('\n', "; ") }
     }
 }

@@ -22,8 +22,6 @@ mod replace;
 mod resolve;
 #[cfg(feature = "schema")]
 mod schema;
-#[cfg(feature = "spring")]
-pub mod spring;
 #[cfg(test)]
 mod tests;
 mod variable;

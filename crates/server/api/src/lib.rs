@@ -51,6 +51,7 @@ pub use auth::{
 };
 pub use call::{AdmittedCall, Call};
 pub use change::Change;
+pub use documents::spring;
 pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerReads, PeerResponse};
 pub use limits::{

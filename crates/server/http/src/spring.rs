@@ -15,8 +15,8 @@ use http::{
 use serde_json::{Value, json};
 
 use crate::messages::{decoded, invalid};
+use quorate_api::spring::{self, EXTENSIONS, Part, Property};
 use quorate_api::{Api, Call, FindDocument, Refusal};
-use quorate_config::spring::{self, EXTENSIONS, Part, Property};
 use quorate_proto::{command::v1::Reason, config::v1::ListRequest, refusal};
 
 /// The start of all paths.

@@ -10,12 +10,12 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
-    documents,
+    documents::{self, spring},
     node::{Api, invalid, revision},
     read::Read,
     watch::Watch,
 };
-use quorate_config::{Fault, Format, Schema, spring};
+use quorate_config::{Fault, Format, Schema};
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::{

@@ -4,6 +4,7 @@
 //! that a client never receives one that it would reject.
 
 mod flags;
+pub mod spring;
 pub mod traffic;
 
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::profiles::{check_profile, matches};
-use crate::error::Fault;
+use quorate_config::Fault;
 
 /// The most bytes that a file may expand to.
 const BYTES_MAX: usize = 4 << 20;

@@ -3,14 +3,15 @@
 //! A file has parts, and a part is a flat list of properties. Some properties select profiles.
 //! What Spring's server would resolve on its own machine, such as imports, is refused.
 
+mod depth;
 mod part;
 mod profiles;
 mod properties;
 mod scalar;
 mod yaml;
 
-use crate::error::Fault;
 use part::Budget;
+use quorate_config::Fault;
 
 pub use part::{Part, Property};
 pub use profiles::{InvalidProfile, check_profile};

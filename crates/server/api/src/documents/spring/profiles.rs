@@ -1,6 +1,6 @@
 //! Names of profiles, and expressions over them such as `prod & !(eu | us)`.
 
-use crate::format::depth::{DEPTH_MAX, too_deep};
+use super::depth::{DEPTH_MAX, too_deep};
 
 /// A name that Spring does not allow for a profile.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,10 +11,10 @@ use std::{
 use granit_parser::{Event, Marker, Options, Parser, Span, StrInput};
 
 use super::{
+    depth::{DEPTH_MAX, too_deep},
     part::{Budget, Properties, Property},
     scalar::Scalar,
 };
-use crate::format::depth::{DEPTH_MAX, too_deep};
 
 pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
