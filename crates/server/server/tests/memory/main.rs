@@ -150,8 +150,6 @@ impl Node {
             "config/Publish" | "flagd/Fetch" | "http/Spring" => DOCUMENT_BYTES,
             "xds/Services" | "http/Attributes" => PARTS_BYTES,
             "etcd/LeaseRevoke" | "kv/DeleteRange" if LONG_KEYS.contains(&what) => DELETED_BYTES,
-            // It deletes the key of 1 MiB that the same case of `kv/Put` has created.
-            "kv/DeleteRange" if what.ends_with("in .key x 1048000") => DELETED_BYTES / 4,
             // The deletion is carried out during these calls.
             "etcd/DeleteRange" | "json/DeleteRange" | "etcd/Watch" | "json/Watch"
                 if what.contains("logical/") =>
