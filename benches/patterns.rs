@@ -23,7 +23,6 @@ use criterion::{
     BenchmarkGroup, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main,
     measurement::WallTime,
 };
-use quorate::layers::scope::Scope;
 use tokio::{
     runtime::Runtime,
     sync::{Notify, Semaphore, broadcast, mpsc, watch},
@@ -231,15 +230,6 @@ fn tasks(criterion: &mut Criterion) {
                     while let Some(ended) = set.join_next().await {
                         ended.expect("it does not panic");
                     }
-                });
-            });
-        });
-        group.bench_function(BenchmarkId::new("scope", tasks), |bencher| {
-            bencher.iter(|| {
-                on_worker(&runtime, async move {
-                    let scope = Scope::new();
-                    (0..tasks).for_each(|_| drop(scope.spawn("task", yield_now())));
-                    assert!(scope.join().await.is_ok());
                 });
             });
         });

@@ -14,7 +14,7 @@ use quorate_examples::greeter::{
     greeter_service_server::{GreeterService, GreeterServiceServer},
 };
 use quorate_harness::Cluster;
-use quorate_resilience::layers::{GrpcCircuitBreakerLayer, GrpcFallbackLayer, fallback};
+use quorate_service::{Channel, resilience::breaker::State};
 use tokio::{sync::watch, time::sleep};
 use tonic::{
     Request, Response, Status,
@@ -66,7 +66,7 @@ async fn main() -> Result<()> {
     assert_eq!(counts.len(), 3);
     let counts = spread(&client, "weighted", Weighted::default()).await?;
     assert!(counts["large"].abs_diff(80) <= 3);
-    survive(&client, &outage).await?;
+    survive(&client, &outage).await;
 
     for registration in registrations {
         registration.deregister().await?;
@@ -95,31 +95,29 @@ async fn spread(client: &Client, name: &str, policy: impl Policy) -> Result<BTre
 }
 
 /// The breaker spares a failing service, and the fallback spares its callers.
-async fn survive(client: &Client, outage: &watch::Sender<bool>) -> Result<()> {
-    let breaker_layer = GrpcCircuitBreakerLayer::new(Default::default());
-    let breaker = breaker_layer.handle();
-    breaker.observe(|_, change| println!("  the breaker is {}", change.to.name()));
-    let cached = async |_| Some(fallback::unary(&GreetResponse { greeting: "cached".into() }));
-    let stack = tower::ServiceBuilder::new()
-        .layer(GrpcFallbackLayer::new(cached))
-        .layer(breaker_layer)
-        .service(Balancer::builder().resolve(Registry::new(client.clone(), "greeter")));
-    let mut greeter = GreeterServiceClient::new(stack);
+async fn survive(client: &Client, outage: &watch::Sender<bool>) {
+    let channel = Channel::discover(client, "greeter");
+    let breaker = channel.circuit_breaker().clone();
+    let mut greeter = GreeterServiceClient::new(channel);
+    let mut greet = async || {
+        let response = greeter.greet(GreetRequest::default()).await;
+        response.map_or("cached".to_owned(), |response| response.into_inner().greeting)
+    };
 
     println!("all instances begin to fail");
     outage.send_replace(true);
     for _ in 0..20 {
-        assert_eq!(greeter.greet(GreetRequest::default()).await?.get_ref().greeting, "cached");
+        assert_eq!(greet().await, "cached");
     }
-    let sent = breaker.stats().permitted;
+    println!("  the breaker is {}", breaker.state().name());
+    let sent = breaker.stats().failures;
     println!("  20 calls got the fallback, and only {sent} of them reached an instance");
     assert!(sent < 20);
 
     println!("the instances recover");
     outage.send_replace(false);
-    while greeter.greet(GreetRequest::default()).await?.get_ref().greeting == "cached" {
+    while greet().await == "cached" || breaker.state() != State::Closed {
         sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(breaker.state().name(), "closed");
-    Ok(())
+    println!("  the breaker is closed");
 }

@@ -1,6 +1,6 @@
-//! Retry with back-off, a timeout, a limit on concurrency, and a cancel scope.
+//! Retry with back-off, a timeout, limits on concurrency and rate, and a cancel scope.
 //!
-//! The first three are tower layers around a plain tonic channel. None of them needs a cluster.
+//! Here they wrap calls over a plain tonic channel, but any future works. None needs a cluster.
 
 use std::{
     error::Error,
@@ -15,17 +15,12 @@ use quorate_examples::greeter::{
     greeter_service_client::GreeterServiceClient,
     greeter_service_server::{GreeterService, GreeterServiceServer},
 };
-use quorate_resilience::{
-    concurrency_limit,
-    layers::{GrpcConcurrencyLimitLayer, GrpcResponseTimeoutLayer, GrpcRetryLayer, Scope},
-    retry,
-};
-use tokio::time::sleep;
+use quorate_resilience::{Limiter, RateLimiter, Retry, limiter, rate_limit, retry, timeout};
+use tokio::{task::JoinSet, time::sleep};
 use tonic::{
     Code, Request, Response, Status,
     transport::{Channel, Server, server::TcpIncoming},
 };
-use tower::Layer as _;
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
@@ -51,8 +46,8 @@ impl GreeterService for Greeter {
     }
 }
 
-fn request(name: &str) -> GreetRequest {
-    GreetRequest { name: name.into() }
+async fn greet(channel: &Channel, name: &str) -> Result<Response<GreetResponse>, Status> {
+    GreeterServiceClient::new(channel.clone()).greet(GreetRequest { name: name.into() }).await
 }
 
 #[tokio::main]
@@ -63,58 +58,71 @@ async fn main() -> Result<()> {
     tokio::spawn(Server::builder().serve_with_incoming(greeter, incoming));
     let channel = Channel::from_shared(url)?.connect().await?;
 
-    retry(channel.clone()).await?;
-    timeout(channel.clone()).await;
-    limit(channel.clone()).await?;
-    cancel(channel).await;
+    show_retry(&channel).await?;
+    show_timeout(&channel).await;
+    show_limit(&channel).await?;
+    show_rate(&channel).await?;
+    show_cancel_scope(&channel).await;
     Ok(())
 }
 
-async fn retry(channel: Channel) -> Result<()> {
+async fn show_retry(channel: &Channel) -> Result<()> {
     // The pauses are random: up to 100 ms, then up to 200 ms, and so on.
-    let base = Duration::from_millis(100);
-    let backoff = retry::Config { base, factor: 2.0, ..Default::default() }.validate()?;
-    // A failed call may have taken effect, so name the methods that are safe to repeat.
-    let layer = GrpcRetryLayer::new(backoff).repeatable(|path| path.ends_with("/Greet"));
-    GreeterServiceClient::new(layer.layer(channel)).greet(request("flaky")).await?;
+    let pauses = retry::Config { base: Duration::from_millis(100), ..Default::default() };
+    let retry = Retry::new(pauses, Some(Default::default()))?;
+    // A failed call may have taken effect, so repeat only one that is safe to repeat.
+    let is_unavailable = |result: &Result<_, Status>| {
+        result.as_ref().is_err_and(|status| status.code() == Code::Unavailable)
+    };
+    retry.call(is_unavailable, || greet(channel, "flaky")).await?;
 
-    println!("retry: a call to a flaky server succeeds after {} retries", layer.stats().retries);
-    assert_eq!(layer.stats().retries, 2);
+    println!("retry: a call to a flaky server succeeds after {} retries", retry.retries());
+    assert_eq!(retry.retries(), 2);
     Ok(())
 }
 
-async fn timeout(channel: Channel) {
-    let layer = GrpcResponseTimeoutLayer::new(Duration::from_millis(300));
-    let result = GreeterServiceClient::new(layer.layer(channel)).greet(request("hanging")).await;
+async fn show_timeout(channel: &Channel) {
+    let result = timeout("greeter", Duration::from_millis(300), greet(channel, "hanging")).await;
 
-    let code = result.expect_err("the server never responds").code();
-    println!("timeout: a call to a hanging server ends with {code:?}");
-    assert_eq!(code, Code::DeadlineExceeded);
+    println!("timeout: {}", result.expect_err("the server never responds"));
 }
 
-async fn limit(channel: Channel) -> Result<()> {
-    let config = concurrency_limit::Config { queue_max: 0, ..concurrency_limit::Config::fixed(3) };
-    let layer = GrpcConcurrencyLimitLayer::new(config.validate()?);
-    let greeter = GreeterServiceClient::new(layer.layer(channel));
-    let results = join_all((0..10).map(async |_| greeter.clone().greet(request("slow")).await));
+async fn show_limit(channel: &Channel) -> Result<()> {
+    let config = limiter::Config { queue_max: 0, ..limiter::Config::new(3) };
+    let limiter = Limiter::new("greeter", config)?;
+    let results = join_all((0..10).map(|_| limiter.call(greet(channel, "slow")))).await;
 
-    let served = results.await.iter().flatten().count();
-    let refused = layer.handle().stats().refused;
+    let served = results.iter().flatten().count();
+    let refused = limiter.stats().refused;
     println!("limit: of 10 calls at once, a slow server gets {served}, and {refused} fail fast");
     assert_eq!((served, refused), (3, 7));
     Ok(())
 }
 
-/// With `tokio::spawn`, the two hanging calls would outlive the request that they belong to.
-async fn cancel(channel: Channel) {
-    let scope = Scope::new();
-    for name in ["hanging", "hanging", "broken"] {
-        let mut greeter = GreeterServiceClient::new(channel.clone());
-        scope.spawn(name, async move { greeter.greet(request(name)).await });
-    }
-    let counts = scope.join().await.counts;
+async fn show_rate(channel: &Channel) -> Result<()> {
+    let config = rate_limit::Config { rate: 1, period: Duration::from_mins(1), burst: 4 };
+    let limiter = RateLimiter::new("greeter", config)?;
+    let results = join_all((0..10).map(|_| limiter.call(greet(channel, "ada")))).await;
 
-    let cancelled = counts.cancelled + counts.not_started;
+    let served = results.iter().flatten().count();
+    println!("rate: of 10 calls, a burst of {served} is sent");
+    assert_eq!(served, 4);
+    Ok(())
+}
+
+/// With `tokio::spawn`, the two hanging calls would outlive the request that they belong to. A
+/// `JoinSet` also cancels its tasks when it is dropped.
+async fn show_cancel_scope(channel: &Channel) {
+    let mut scope = JoinSet::new();
+    for name in ["hanging", "hanging", "broken"] {
+        let channel = channel.clone();
+        scope.spawn(async move { greet(&channel, name).await });
+    }
+    let first = scope.join_next().await.expect("there are three").expect("it does not panic");
+    assert!(first.is_err());
+    let cancelled = scope.len();
+    scope.shutdown().await;
+
     println!("scope: one of three calls fails, which cancels the other {cancelled}");
-    assert_eq!((counts.failed, cancelled), (1, 2));
+    assert_eq!(cancelled, 2);
 }

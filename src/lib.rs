@@ -14,10 +14,10 @@ pub use quorate_dataflow as dataflow;
 pub use quorate_eventsourcing as eventsourcing;
 pub use quorate_health as health;
 pub use quorate_proto as pb;
-pub use quorate_resilience::{self as resilience, layers};
+pub use quorate_resilience as resilience;
 pub use quorate_saga as saga;
 pub use quorate_server as server;
-#[cfg(feature = "all-layers")]
+#[cfg(feature = "service")]
 pub use quorate_service as service;
 pub use quorate_shard as shard;
 pub use quorate_sql as sql;
@@ -42,7 +42,7 @@ pages! {
     GroupGuide: "../docs/guides/group.md",
     HealthGuide: "../docs/guides/health.md",
     KvGuide: "../docs/guides/kv.md",
-    #[cfg(feature = "all-layers")]
+    #[cfg(feature = "service")]
     ResilienceGuide: "../docs/guides/resilience.md",
     RustGuide: "../docs/guides/rust.md",
     SecurityGuide: "../docs/operations/security.md",
@@ -54,7 +54,5 @@ pages! {
     BalanceReference: "../docs/reference/balance.md",
     ConfigReference: "../docs/reference/config.md",
     DataflowReference: "../docs/reference/dataflow.md",
-    #[cfg(feature = "all-layers")]
-    ResilienceReference: "../docs/reference/resilience.md",
     ShardReference: "../docs/reference/shard.md",
 }

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use http_body::Body as HttpBody;
-use quorate::{client::balance::HashKey, layers::Repeatable};
+use quorate::client::balance::{HashKey, Repeatable};
 use tokio::{task::JoinSet, time::sleep_until};
 use tonic::{Request, body::Body, client::GrpcService, codegen::StdError};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};

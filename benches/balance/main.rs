@@ -19,12 +19,9 @@ mod rounds;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use quorate::{
-    client::balance::{
-        Balancer, Endpoint, LeastRequests, Maglev, PeakEwma, PickFirst, Random, RingHash,
-        RoundRobin, Static, Weighted, ZoneAware,
-    },
-    resilience::outlier,
+use quorate::client::balance::{
+    Balancer, Endpoint, LeastRequests, PeakEwma, PickFirst, Random, RingHash, RoundRobin, Static,
+    Weighted, outlier,
 };
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
@@ -41,19 +38,14 @@ const CALLERS: u64 = 64;
 /// How long a healthy backend takes to answer; a slow one takes ten times as long.
 const DELAY: Duration = Duration::from_millis(20);
 
-/// The zone that all backends are in.
-const ZONE: &str = "here";
-
 /// Whose balancer it is; ours by the policy.
-const SYSTEMS: [&str; 10] = [
+const SYSTEMS: [&str; 8] = [
     "least_requests",
     "peak_ewma",
     "round_robin",
     "random",
     "weighted",
-    "zone_aware",
     "ring_hash",
-    "maglev",
     "pick_first",
     "tonic",
 ];
@@ -170,16 +162,14 @@ async fn run(system: &str, scenario: Scenario, time: Duration) -> Outcome {
         base_ejection_time: Duration::from_secs(1),
         ..outlier::Config::default()
     };
-    let ours = Balancer::builder().outlier(short.validate().expect("the settings are valid"));
+    let ours = Balancer::builder().outlier(short).expect("the settings are valid");
     let ours = match system {
         "least_requests" => ours.policy(LeastRequests),
         "peak_ewma" => ours.policy(PeakEwma),
         "round_robin" => ours.policy(RoundRobin::new()),
         "random" => ours.policy(Random),
         "weighted" => ours.policy(Weighted::new()),
-        "zone_aware" => ours.policy(ZoneAware::new(ZONE, LeastRequests)),
         "ring_hash" => ours.policy(RingHash::new()),
-        "maglev" => ours.policy(Maglev::new()),
         "pick_first" => ours.policy(PickFirst),
         _ => {
             let endpoints = backends.iter().map(|backend| {
@@ -190,9 +180,8 @@ async fn run(system: &str, scenario: Scenario, time: Duration) -> Outcome {
             return play(channel, scenario, time, &backends).await;
         }
     };
-    let endpoint = |backend: &Backend| {
-        Endpoint::new(backend.address.to_string()).expect("it is an address").in_zone(ZONE)
-    };
+    let endpoint =
+        |backend: &Backend| Endpoint::new(backend.address.to_string()).expect("it is an address");
     let balance = ours.resolve(Static::new(backends.iter().map(endpoint)));
     balance.ready().await.expect("all serve");
     play(balance, scenario, time, &backends).await

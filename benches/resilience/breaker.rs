@@ -5,17 +5,13 @@
 use std::time::Duration;
 
 use http::Request;
-use quorate::{
-    layers::{GrpcCircuitBreakerLayer, GrpcDeadlineLayer},
-    resilience::{backoff, circuit_breaker, deadline},
-};
+use quorate::resilience::{Breaker, timeout};
 use tokio::time::sleep;
 use tonic::body::Body;
-use tower::Layer as _;
+use tower::{ServiceExt as _, service_fn};
 
 use crate::{
     plot::{BLUE, GREEN, Panel, Plot, RED},
-    rounds::median,
     world::{SAMPLE, Seen, Server, open_loop, sampled, virtually},
 };
 
@@ -24,8 +20,8 @@ const HANGS_AT: f64 = 5.0;
 const BACK_AT: f64 = 15.0;
 const LOAD: f64 = 200.0;
 
-/// How often chance is tried: when the last probe goes that is not answered is up to it.
-const SEEDS: u64 = 100;
+/// The time of the last failed probe is random, so the scenario is repeated.
+const RUNS: usize = 100;
 
 pub(crate) fn run() -> String {
     let samples = (SECONDS / SAMPLE.as_secs_f64()) as usize;
@@ -34,7 +30,7 @@ pub(crate) fn run() -> String {
     println!("|---|--:|--:|--:|--:|");
     let mut panels = Vec::new();
     for (name, breaks) in [("without a breaker", false), ("with a breaker", true)] {
-        let (seen, waiting) = virtually(|| once(breaks, 1));
+        let (seen, waiting) = virtually(|| once(breaks));
         let (good, failed) = (seen.good(samples), seen.failed(samples));
         // From when the first deadlines passed.
         let at = |second: f64| (second / SAMPLE.as_secs_f64()) as usize;
@@ -48,17 +44,12 @@ pub(crate) fn run() -> String {
             lines: vec![good, failed, waiting],
         });
     }
-    let backs = (1..=SEEDS).map(|seed| {
-        let (seen, _) = virtually(|| once(true, seed));
-        back_after(&seen.good(samples)).unwrap_or(f64::INFINITY)
-    });
-    let backs: Vec<_> = backs.collect();
-    let (least, most) = backs.iter().fold((f64::MAX, 0.0), |(least, most): (f64, f64), back| {
-        (least.min(*back), most.max(*back))
-    });
-    let middle = median(backs);
+    let back = |_| back_after(&virtually(|| once(true)).0.good(samples)).unwrap_or(f64::INFINITY);
+    let mut backs: Vec<_> = (0..RUNS).map(back).collect();
+    backs.sort_by(f64::total_cmp);
+    let [least, middle, most] = [0, RUNS / 2, RUNS - 1].map(|at| backs[at]);
     println!(
-        "\nWith a breaker, {SEEDS} seeds: back after {least:.1} to {most:.1} s, median {middle:.1} s"
+        "\nWith a breaker, {RUNS} runs: back after {least:.1} to {most:.1} s, median {middle:.1} s"
     );
     Plot {
         title: "A backend that takes calls and never answers",
@@ -77,19 +68,10 @@ fn back_after(good: &[f64]) -> Option<f64> {
     Some((again + 1) as f64 * SAMPLE.as_secs_f64())
 }
 
-async fn once(breaks: bool, seed: u64) -> (Seen, Vec<f64>) {
+async fn once(breaks: bool) -> (Seen, Vec<f64>) {
     let server = Server::new(50, Duration::from_millis(20));
-    let deadline =
-        deadline::Config { default: Some(Duration::from_secs(1)), ..deadline::Config::default() };
-    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the settings are valid"));
-    // Open for 2 s at most, so that it is soon back: a probe each 2 s costs nothing.
-    let open =
-        backoff::Config { max: Duration::from_secs(2), ..circuit_breaker::Config::default().open };
-    let config = circuit_breaker::Config { open, ..circuit_breaker::Config::default() };
-    let breaker =
-        GrpcCircuitBreakerLayer::new(config.validate().expect("the settings are valid")).seed(seed);
+    let breaker = Breaker::new("backend", Default::default()).expect("the defaults are valid");
     let seen = Seen::new();
-    let request = || Request::new(Body::empty());
     let plays = server.clone();
     let play = async move {
         sleep(Duration::from_secs_f64(HANGS_AT)).await;
@@ -97,16 +79,15 @@ async fn once(breaks: bool, seed: u64) -> (Seen, Vec<f64>) {
         sleep(Duration::from_secs_f64(BACK_AT - HANGS_AT)).await;
         plays.hangs(false);
     };
-    let load = async {
-        // The breaker within the deadline, as in README.md: it counts the calls that the deadline
-        // ends.
-        if breaks {
-            let inner = deadline.layer(breaker.layer(server));
-            open_loop(inner, &seen, SECONDS, |_| LOAD, request).await;
-        } else {
-            open_loop(deadline.layer(server), &seen, SECONDS, |_| LOAD, request).await;
+    let stack = service_fn(move |request: Request<Body>| {
+        let call = server.clone().oneshot(request);
+        let breaker = breaker.clone();
+        async move {
+            let call = timeout("backend", Duration::from_secs(1), call);
+            if breaks { breaker.call(Result::is_err, call).await?? } else { call.await? }
         }
-    };
+    });
+    let load = open_loop(stack, &seen, SECONDS, |_| LOAD);
     let both = async { tokio::join!(load, play) };
     let waiting = sampled(both, || seen.in_flight() as f64).await;
     (seen, waiting)

@@ -2,16 +2,17 @@
 //! it can. Told nothing, the one behind works for callers who left; told the deadline, for those
 //! who wait.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use http::{Request, Response};
 use quorate::{
-    layers::{BoxError, GrpcDeadlineLayer, GrpcServerDeadlineLayer},
-    resilience::deadline,
+    health::Health,
+    resilience::{Deadline, grpc::set_timeout},
+    service::ServerLayer,
 };
 use tokio::time::sleep;
 use tonic::{Status, body::Body};
-use tower::{Layer as _, ServiceExt as _, service_fn, util::BoxCloneService};
+use tower::{Layer as _, Service, ServiceExt as _, service_fn};
 
 use crate::{
     plot::{BLUE, Panel, Plot, RED},
@@ -22,8 +23,6 @@ const SECONDS: f64 = 20.0;
 /// 4 workers, 20 ms a request: 200/s.
 const CAPACITY: f64 = 200.0;
 const LOAD: f64 = 300.0;
-
-type Stack = BoxCloneService<Request<Body>, Response<Body>, BoxError>;
 
 pub(crate) fn run() -> String {
     let samples = (SECONDS / SAMPLE.as_secs_f64()) as usize;
@@ -57,51 +56,34 @@ pub(crate) fn run() -> String {
 }
 
 async fn once(propagated: bool, samples: usize) -> (Vec<f64>, Vec<f64>, Vec<f64>) {
-    let unbounded = deadline::Config { default: None, ..deadline::Config::default() };
-    let unbounded = unbounded.validate().expect("the settings are valid");
     let server = Server::heeding_deadlines(4, Duration::from_millis(20));
-    let back = if propagated {
-        boxed(GrpcServerDeadlineLayer::new(unbounded).layer(server.clone()))
-    } else {
-        boxed(server.clone())
-    };
-    let back = wire(back);
-    let to_back =
-        if propagated { boxed(GrpcDeadlineLayer::new(unbounded).layer(back)) } else { back };
+    let back = ServerLayer::new("back", &Health::new()).layer(server.clone());
     let front = service_fn(move |_: Request<Body>| {
-        let to_back = to_back.clone();
+        let back = back.clone();
         async move {
             sleep(Duration::from_millis(5)).await;
-            Ok::<_, Infallible>(match to_back.oneshot(Request::new(Body::empty())).await {
-                Ok(answer) => answer,
-                Err(error) => Status::from_error(error).into_http(),
-            })
+            let deadline = Deadline::current().filter(|_| propagated).map(Deadline::with_margin);
+            send(back, deadline).await
         }
     });
-    let front = wire(boxed(GrpcServerDeadlineLayer::new(unbounded).layer(front)));
-    let leaves = Some(Duration::from_millis(100));
-    let caller = deadline::Config { default: leaves, ..deadline::Config::default() };
-    let caller = GrpcDeadlineLayer::new(caller.validate().expect("the settings are valid"));
+    let front = ServerLayer::new("front", &Health::new()).layer(front);
+    let caller = service_fn(move |_: Request<Body>| {
+        send(front.clone(), Some(Deadline::after(Duration::from_millis(100))))
+    });
     let seen = Seen::new();
-    let request = || Request::new(Body::empty());
-    open_loop(caller.layer(front), &seen, SECONDS, |_| LOAD, request).await;
+    open_loop(caller, &seen, SECONDS, |_| LOAD).await;
     let (useful, wasted) = server.work();
     (seen.good(samples), useful, wasted)
 }
 
-fn boxed<S>(service: S) -> Stack
+/// Sends a request with this deadline in its header, as a channel does.
+fn send<S>(service: S, deadline: Option<Deadline>) -> tower::util::Oneshot<S, Request<Body>>
 where
-    S: tower::Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError>,
-    S::Future: Send + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Status>,
 {
-    BoxCloneService::new(service.map_err(Into::into))
-}
-
-/// What two processes do not share: extensions stay behind, headers go over.
-fn wire(inner: Stack) -> Stack {
-    boxed(service_fn(move |mut request: Request<Body>| {
-        request.extensions_mut().clear();
-        inner.clone().oneshot(request)
-    }))
+    let mut request = Request::default();
+    if let Some(deadline) = deadline {
+        set_timeout(request.headers_mut(), deadline.left());
+    }
+    service.oneshot(request)
 }

@@ -1,31 +1,18 @@
-//! What the layers do when it matters, drawn: a retry storm with and without a budget, a breaker, load
-//! shedding, hedging, limits that adapt, and deadlines that are passed on. In virtual time, with the
-//! layers that ship; then what each layer adds to a real call. Prints the tables of
-//! README.md and draws its plots.
+//! What resilience does when it matters, drawn: a retry storm with and without a budget, a breaker,
+//! and deadlines that are passed on. It runs the real code in virtual time, prints the tables of
+//! README.md, and draws its plots.
 //!
 //! `cargo bench --bench resilience`, or `cargo bench --bench resilience -- --svg docs/figures --only
-//! storm`; `--only` is one of storm, breaker, shedding, hedging, adaptive, deadlines, cost.
+//! storm`; `--only` is one of storm, breaker, deadlines.
 
 #![allow(missing_docs)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and waits")]
 
-mod adaptive;
-#[path = "../balance/backends.rs"]
-#[allow(dead_code, reason = "the other benchmark kills them")]
-mod backends;
 mod breaker;
-mod cost;
 mod deadlines;
-mod hedging;
-#[path = "../balance/load.rs"]
-#[allow(dead_code, reason = "the other benchmark has more columns")]
-mod load;
 #[path = "../plot.rs"]
 #[expect(dead_code, reason = "other benchmarks use the rest")]
 mod plot;
-#[path = "../rounds.rs"]
-mod rounds;
-mod shedding;
 mod storm;
 mod world;
 
@@ -53,14 +40,8 @@ fn options() -> Options {
 /// An experiment: it prints its table and returns its picture.
 type Experiment = (&'static str, fn() -> String);
 
-const EXPERIMENTS: [Experiment; 6] = [
-    ("storm", storm::run),
-    ("breaker", breaker::run),
-    ("shedding", shedding::run),
-    ("hedging", hedging::run),
-    ("adaptive", adaptive::run),
-    ("deadlines", deadlines::run),
-];
+const EXPERIMENTS: [Experiment; 3] =
+    [("storm", storm::run), ("breaker", breaker::run), ("deadlines", deadlines::run)];
 
 fn main() {
     let options = options();
@@ -76,8 +57,5 @@ fn main() {
             fs::write(&file, svg).expect("the folder takes files");
             println!("\ndrawn: {}", file.display());
         }
-    }
-    if wanted("cost") {
-        cost::measure();
     }
 }

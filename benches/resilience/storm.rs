@@ -5,16 +5,14 @@
 use std::time::Duration;
 
 use http::Request;
-use quorate::{
-    layers::{GrpcRetryLayer, Repeatable},
-    resilience::retry,
-};
-use tonic::body::Body;
-use tower::Layer as _;
+use quorate::resilience::{Retry, retry, retry_budget};
+use tokio::time::timeout;
+use tonic::{Status, body::Body};
+use tower::{ServiceExt as _, service_fn};
 
 use crate::{
     plot::{BLUE, Panel, Plot, RED},
-    world::{AttemptLimit, SAMPLE, Seen, Server, open_loop, virtually},
+    world::{SAMPLE, Seen, Server, open_loop, virtually},
 };
 
 const SECONDS: f64 = 60.0;
@@ -61,25 +59,27 @@ pub(crate) fn run() -> String {
 /// Good and failed calls over time, useful and wasted work in all, attempts a call.
 async fn once(budget: bool, samples: usize) -> (Vec<f64>, Vec<f64>, f64, f64, f64) {
     let server = Server::new(20, Duration::from_millis(20));
-    let config = retry::Config { attempts_max: 4, ..retry::Config::default() };
-    let mut layer = GrpcRetryLayer::new(config.validate().expect("the settings are valid"));
-    if !budget {
-        layer = layer.budget(None);
-    }
-    let stack = layer.layer(AttemptLimit(server.clone(), ATTEMPT));
+    let budget = budget.then(retry_budget::Config::default);
+    let retry = Retry::new(retry::Config::default(), budget).expect("the defaults are valid");
+    let stack = service_fn({
+        let parts = (retry.clone(), server.clone());
+        move |_: Request<Body>| {
+            let (retry, server) = parts.clone();
+            async move {
+                let attempt = || timeout(ATTEMPT, server.clone().oneshot(Request::default()));
+                let answer = retry.call(Result::is_err, attempt).await;
+                answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+            }
+        }
+    });
     let seen = Seen::new();
     let rate = |at: f64| {
         if (OVERLOAD_AT..OVERLOAD_ENDS).contains(&at) { OVERLOAD } else { LOAD }
     };
-    open_loop(stack, &seen, SECONDS, rate, || {
-        let mut request = Request::new(Body::empty());
-        request.extensions_mut().insert(Repeatable(true));
-        request
-    })
-    .await;
+    open_loop(stack, &seen, SECONDS, rate).await;
     let (useful, wasted) = server.work();
-    let stats = layer.stats();
-    let attempts = 1.0 + stats.retries as f64 / stats.calls.max(1) as f64;
+    let calls = LOAD * SECONDS + (OVERLOAD - LOAD) * (OVERLOAD_ENDS - OVERLOAD_AT);
+    let attempts = 1.0 + retry.retries() as f64 / calls;
     let sum = |counts: Vec<f64>| counts.into_iter().sum::<f64>();
     (seen.good(samples), seen.failed(samples), sum(useful), sum(wasted), attempts)
 }

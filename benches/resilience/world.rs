@@ -1,5 +1,4 @@
-//! A server and its callers in virtual time: the layers are those that ship, the clock is tokio's,
-//! paused, and chance comes from a seed. So a minute takes a second, and each run is the same.
+//! A server and its callers in virtual time: tokio's clock is paused, so a minute takes a second.
 
 use std::{
     future::Future,
@@ -12,7 +11,7 @@ use std::{
 };
 
 use http::{Request, Response};
-use quorate::layers::{BoxFuture, Due};
+use quorate::resilience::{BoxFuture, Deadline};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, sleep_until, timeout},
@@ -41,7 +40,7 @@ pub(crate) struct Server(Arc<Works>);
 struct Works {
     workers: Arc<Semaphore>,
     /// How long a request takes a worker.
-    service: Mutex<Duration>,
+    service: Duration,
     /// Whether it takes requests and never answers.
     hangs: AtomicBool,
     /// Whether a worker begins only what it can finish by the deadline.
@@ -49,7 +48,6 @@ struct Works {
     began: Instant,
     useful: Mutex<Vec<f64>>,
     wasted: Mutex<Vec<f64>>,
-    queued: AtomicU64,
 }
 
 impl Server {
@@ -65,18 +63,13 @@ impl Server {
     fn build(workers: usize, service: Duration, heeds_deadlines: bool) -> Self {
         Self(Arc::new(Works {
             workers: Arc::new(Semaphore::new(workers)),
-            service: Mutex::new(service),
+            service,
             hangs: AtomicBool::new(false),
             heeds_deadlines,
             began: Instant::now(),
             useful: Mutex::default(),
             wasted: Mutex::default(),
-            queued: AtomicU64::new(0),
         }))
-    }
-
-    pub(crate) fn takes(&self, service: Duration) {
-        *self.0.service.lock().expect("not poisoned") = service;
     }
 
     pub(crate) fn hangs(&self, hangs: bool) {
@@ -102,18 +95,16 @@ impl Service<Request<Body>> for Server {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let works = Arc::clone(&self.0);
-        let due = Due::of(&request);
+        let due = request.extensions().get::<Deadline>().copied();
         let (answer, answered) = tokio::sync::oneshot::channel();
         tokio::spawn(async move {
-            works.queued.fetch_add(1, Relaxed);
             let worker = works.workers.acquire().await.expect("it is never closed");
-            works.queued.fetch_sub(1, Relaxed);
             if works.hangs.load(Relaxed) {
                 // The caller gives up, but the worker becomes free later.
                 drop(worker);
                 return std::future::pending().await;
             }
-            let service = *works.service.lock().expect("not poisoned");
+            let service = works.service;
             if works.heeds_deadlines && due.is_some_and(|due| due.left() < service + SLACK) {
                 let _ = answer.send(Status::deadline_exceeded("late").into_http());
                 return;
@@ -146,8 +137,6 @@ struct Counts {
     good: Mutex<Vec<f64>>,
     failed: Mutex<Vec<f64>>,
     in_flight: AtomicU64,
-    /// Of the calls that were good: the sample, and the milliseconds.
-    latencies: Mutex<Vec<(usize, f64)>>,
 }
 
 impl Seen {
@@ -157,7 +146,6 @@ impl Seen {
             good: Mutex::default(),
             failed: Mutex::default(),
             in_flight: AtomicU64::new(0),
-            latencies: Mutex::default(),
         }))
     }
 
@@ -174,24 +162,12 @@ impl Seen {
         self.0.in_flight.load(Relaxed)
     }
 
-    /// A quantile of the good calls' milliseconds in each sample; zero where there was none.
-    pub(crate) fn latency(&self, quantile: f64, samples: usize) -> Vec<f64> {
-        let mut of = vec![Vec::new(); samples];
-        for (at, millis) in &*self.0.latencies.lock().expect("not poisoned") {
-            if let Some(of) = of.get_mut(*at) {
-                of.push(*millis);
-            }
-        }
-        of.into_iter().map(|values| self::quantile(values, quantile)).collect()
-    }
-
     /// One call, whatever becomes of it.
     async fn call<S>(self, service: S, request: Request<Body>)
     where
         S: Service<Request<Body>, Response = Response<Body>>,
     {
         let counts = &*self.0;
-        let from = Instant::now();
         counts.in_flight.fetch_add(1, Relaxed);
         let answer = service.oneshot(request).await;
         counts.in_flight.fetch_sub(1, Relaxed);
@@ -199,11 +175,6 @@ impl Seen {
             Status::from_header_map(answer.headers()).is_some_and(|s| s.code() == Code::Ok)
         });
         add(if is_good { &counts.good } else { &counts.failed }, counts.began, 1.0);
-        if is_good {
-            let at = (counts.began.elapsed().as_secs_f64() / SAMPLE.as_secs_f64()) as usize;
-            let millis = from.elapsed().as_secs_f64() * 1e3;
-            counts.latencies.lock().expect("not poisoned").push((at, millis));
-        }
     }
 }
 
@@ -213,20 +184,9 @@ fn rates(counts: &[f64], samples: usize) -> Vec<f64> {
         .collect()
 }
 
-pub(crate) fn quantile(mut values: Vec<f64>, quantile: f64) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let at = (values.len() as f64 * quantile) as usize;
-    values.get(at.min(values.len().saturating_sub(1))).copied().unwrap_or_default()
-}
-
 /// Calls at an even rate, regardless of how many are in flight: `rate` per second, read each time.
-pub(crate) async fn open_loop<S>(
-    service: S,
-    seen: &Seen,
-    seconds: f64,
-    rate: impl Fn(f64) -> f64,
-    request: impl Fn() -> Request<Body>,
-) where
+pub(crate) async fn open_loop<S>(service: S, seen: &Seen, seconds: f64, rate: impl Fn(f64) -> f64)
+where
     S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
     S::Future: Send,
     S::Error: Send,
@@ -235,7 +195,7 @@ pub(crate) async fn open_loop<S>(
     let mut at = 0.0;
     while at < seconds {
         sleep_until(began + Duration::from_secs_f64(at)).await;
-        tokio::spawn(seen.clone().call(service.clone(), request()));
+        tokio::spawn(seen.clone().call(service.clone(), Request::default()));
         at += 1.0 / rate(at);
     }
 }
@@ -248,30 +208,4 @@ pub(crate) async fn sampled<F: Future>(run: F, value: impl Fn() -> f64) -> Vec<f
         values.push(value());
     }
     values
-}
-
-/// The time limit of an attempt; after it, the outcome is unknown.
-#[derive(Clone)]
-pub(crate) struct AttemptLimit<S>(pub(crate) S, pub(crate) Duration);
-
-impl<S> Service<Request<Body>> for AttemptLimit<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Status>,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = Status;
-    type Future = BoxFuture<Result<Response<Body>, Status>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let answer = timeout(self.1, self.0.call(request));
-        Box::pin(async move {
-            let silent = |_| Err(Status::unavailable("no answer to this attempt"));
-            answer.await.unwrap_or_else(silent)
-        })
-    }
 }

@@ -17,7 +17,13 @@ const DETERMINISTIC: &[&str] = &[
     "crates/server/state-machine/src/",
     "crates/server/persistent-query/src/",
     "crates/server/kafka/src/groups/coordinator/",
-    "crates/libs/resilience/src/",
+    "crates/libs/resilience/src/backoff.rs",
+    "crates/libs/resilience/src/breaker/circuit.rs",
+    "crates/libs/resilience/src/rate_limit/gcra.rs",
+    "crates/libs/resilience/src/retry_budget.rs",
+    "crates/libs/balance/src/outlier/",
+    "crates/libs/balance/src/load/ewma.rs",
+    "crates/server/api/src/limits/shed/shedder.rs",
     "crates/libs/client/src/lease/state.rs",
     "crates/libs/health/src/report.rs",
     "crates/libs/health/src/state.rs",
@@ -40,9 +46,6 @@ const DETERMINISTIC: &[&str] = &[
     "crates/server/replica/src/streaming/events.rs",
     "crates/server/etcd/src/services/watch/multiplexer.rs",
 ];
-
-/// A folder with I/O within a deterministic one.
-const NOT_DETERMINISTIC: &str = "crates/libs/resilience/src/layers/";
 
 /// What deterministic code must not use: crates, modules of `std`, and identifiers.
 const BANNED_CRATES: &[&str] = &["tokio", "tonic", "rand", "fastrand", "getrandom"];
@@ -138,7 +141,6 @@ fn no_code_of_a_node_plants_a_bug() {
 /// Pages and their sections that name tests or conformance parts: in lists, or in the last column of tables.
 const EVIDENCE: &[(&str, &str)] = &[
     ("benches/balance/README.md", "Comparison with other balancers"),
-    ("benches/resilience/README.md", "Comparison with other libraries"),
     ("docs/comparison.md", "Features"),
     ("docs/guarantees.md", "What always holds"),
     ("docs/guarantees.md", "What it does"),
@@ -266,7 +268,7 @@ fn check_floor(source: &Source) -> Vec<String> {
 fn check_determinism(source: &Source) -> Vec<String> {
     let path = &source.path;
     let decides = DETERMINISTIC.iter().any(|part| path.starts_with(part));
-    if !decides || path.starts_with(NOT_DETERMINISTIC) {
+    if !decides {
         return Vec::new();
     }
     // It starts no thread, and depends on no other.
@@ -513,7 +515,7 @@ fn what_the_deterministic_floors_must_not_name_is_found() {
             assert_eq!(planted(path, text).len(), 1, "{path}: {text}");
         }
         assert_eq!(
-            planted("crates/libs/resilience/src/layers/a.rs", text),
+            planted("crates/libs/resilience/src/limiter.rs", text),
             Vec::<String>::new(),
             "{text}"
         );

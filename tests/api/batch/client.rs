@@ -72,7 +72,8 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
 
     let counts = || {
         let picks: u64 = client.view().endpoints.iter().map(|endpoint| endpoint.picks).sum();
-        [picks, client.circuit_breaker().expect("it has some").stats().successes]
+        let breaker = client.circuit_breaker(&cluster.endpoint(1)).expect("it has one");
+        [picks, breaker.stats().successes]
     };
     start_batching(&client, &cluster).await;
     let (before, reads) = (counts(), batched(&cluster).await);

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate::{
     client::{Client, balance::RoundRobin},
-    layers::CircuitBreakerHandle,
-    resilience::circuit_breaker::State,
+    resilience::breaker::State,
     testing::Cluster,
 };
 use tokio::task::JoinSet;
@@ -16,10 +15,6 @@ use crate::{PROGRAM, eventually};
 /// Short, so that a silent node is soon detected: three times, before the missing pong closes the
 /// connection.
 const HURRIED: Duration = Duration::from_millis(2_200);
-
-fn state(breakers: &CircuitBreakerHandle, address: &str) -> Option<State> {
-    breakers.key(address).map(|breaker| breaker.state())
-}
 
 /// The number of calls that were sent to a node.
 fn picks(client: &Client, address: &str) -> u64 {
@@ -42,7 +37,7 @@ async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
         .discover(false)
         .build()
         .expect("well formed");
-    let breakers = client.circuit_breaker().expect("it has some by default");
+    let breaker = client.circuit_breaker(&address).expect("it has one by default");
     eventually("every node to be asked", async || {
         let _ = client.kv().get("key").await;
         cluster.endpoints().iter().all(|address| picks(&client, address) > 0).then_some(())
@@ -53,18 +48,19 @@ async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
     eventually("its circuit to open", async || {
         // A call that first went to the silent node may have no time left for another node.
         let _ = client.kv().get("key").await;
-        matches!(state(&breakers, &address), Some(State::Open { .. })).then_some(())
+        (breaker.state() == State::Open).then_some(())
     })
     .await;
     let mut spared = 0;
     while spared < 20 {
-        let before = (state(&breakers, &address), picks(&client, &address));
+        let opened = breaker.stats().opened;
+        let was_open = breaker.state() == State::Open;
+        let before = picks(&client, &address);
         // On a busy machine other calls may time out too.
         let answered = client.kv().get("key").await.is_ok();
-        let after = (state(&breakers, &address), picks(&client, &address));
         // A breaker that was open all the time admitted no call.
-        if matches!(before.0, Some(State::Open { .. })) && before.0 == after.0 {
-            assert_eq!(before.1, after.1, "it was asked while its circuit was open");
+        if was_open && breaker.state() == State::Open && breaker.stats().opened == opened {
+            assert_eq!(before, picks(&client, &address), "it was asked while its circuit was open");
             spared += usize::from(answered);
         }
     }
@@ -73,7 +69,7 @@ async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
     let asked = picks(&client, &address);
     eventually("it to be asked again", async || {
         let _ = client.kv().get("key").await;
-        let closed = state(&breakers, &address) == Some(State::Closed);
+        let closed = breaker.state() == State::Closed;
         (closed && picks(&client, &address) > asked + 1).then_some(())
     })
     .await;
@@ -103,11 +99,11 @@ async fn an_election_opens_no_circuit() {
     let new = cluster.wait_for_leader().await;
     client.kv().set("key", "after").await.expect("written");
     writers.join_all().await;
-    let breakers = client.circuit_breaker().expect("it has some by default");
+    let breaker = |id| client.circuit_breaker(&cluster.endpoint(id)).expect("it has one");
     for id in cluster.ids().into_iter().filter(|id| *id != leader) {
-        let breaker = breakers.key(&cluster.endpoint(id)).expect("it was asked");
+        let breaker = breaker(id);
         assert_eq!(breaker.stats().opened, 0, "of node {id}: {breaker:?}");
     }
-    let asked = breakers.key(&cluster.endpoint(new)).expect("it leads").stats();
+    let asked = breaker(new).stats();
     assert!(asked.successes > 64, "{asked:?}");
 }

@@ -145,8 +145,8 @@ async fn zones_and_weights_come_from_the_registry() {
 }
 
 /// A back-off that outlasts any of these tests.
-fn endless() -> backoff::ValidConfig {
-    backoff::Config { base: TTL, max: TTL, ..Default::default() }.validate().expect("it works")
+fn endless() -> backoff::Config {
+    backoff::Config { base: TTL, max: TTL, ..Default::default() }
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn an_instance_that_registers_again_is_called_without_its_old_back_off() {
     let register = || discovery.register(SERVICE, address.clone()).instance_id("a").ttl(TTL);
     let _before = register().await.expect("it is registered");
     let registry = Registry::new(cluster.client(), SERVICE);
-    let balance = Balancer::builder().backoff(endless()).resolve(registry);
+    let balance = Balancer::builder().backoff(endless()).expect("it is valid").resolve(registry);
     eventually("the connection to fail", async || {
         balance.view().endpoints.first().and_then(|endpoint| endpoint.error.clone())
     })
@@ -174,7 +174,7 @@ async fn an_instance_that_registers_again_is_called_without_its_old_back_off() {
 async fn bursts_of_cancelled_calls_do_not_keep_a_tonic_server_from_being_called() {
     let (address, _server) = serve().await;
     let endpoints = Static::parse([&address]).expect("it is an address");
-    let balance = Balancer::builder().backoff(endless()).resolve(endpoints);
+    let balance = Balancer::builder().backoff(endless()).expect("it is valid").resolve(endpoints);
     for _ in 0..5 {
         until_served_by(&balance, &[&address]).await;
         // The calls and their resets arrive together, before the server has accepted any.

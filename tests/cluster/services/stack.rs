@@ -79,7 +79,9 @@ async fn a_registration_follows_the_health_and_the_drain_of_its_server() {
     let thresholds = Thresholds { failures: 1, successes: 1 };
     let options = Options { thresholds, ..Options::default() };
     let mut database = health.reporter("database", options).expect("it is new");
-    let server = serve(ServerLayer::builder().drain_delay(Duration::MAX).build(&health)).await;
+    let server =
+        serve(ServerLayer::builder().drain_delay(Duration::MAX).build("greeter", &health).unwrap())
+            .await;
     let starts = async {
         assert_eq!(registered(&client, "web").await, [], "it is not ready");
         database.report(Outcome::passing());
@@ -101,7 +103,10 @@ async fn a_registration_follows_the_health_and_the_drain_of_its_server() {
 async fn a_server_whose_registration_is_lost_is_not_ready() {
     let cluster = Cluster::start(1).await;
     let (client, health) = (cluster.client(), Health::new());
-    let server = serve(ServerLayer::builder().drain_delay(Duration::ZERO).build(&health)).await;
+    let server = serve(
+        ServerLayer::builder().drain_delay(Duration::ZERO).build("greeter", &health).unwrap(),
+    )
+    .await;
     let session = client.sessions().start().ttl(Duration::from_secs(3)).await.expect("it opens");
     let request = client.discovery().register("web", server.address().to_string());
     server.layer().register(request.session(session.id())).await.expect("it registers");
@@ -115,7 +120,7 @@ async fn a_server_whose_registration_is_lost_is_not_ready() {
 async fn a_registration_with_a_probe_returns_once_the_instance_gets_calls() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
-    let server = serve(ServerLayer::new(&Health::new())).await;
+    let server = serve(ServerLayer::new("greeter", &Health::new())).await;
     let register = |name, probed| {
         let probe = Probe::grpc(probed).every(Duration::from_millis(100));
         client.discovery().register(name, server.address().to_string()).probe(probe)

@@ -8,7 +8,7 @@
 
 mod breaker;
 mod breaker_window;
-mod concurrency;
+mod outages;
 mod outlier;
 mod rate_limit;
 mod retry;
@@ -45,4 +45,13 @@ fn pick(rng: &mut Rng, least: u64, most: u64) -> u64 {
 
 fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+/// A runtime whose time stands until it is moved.
+fn paused() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("it starts")
 }

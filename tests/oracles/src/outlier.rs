@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use quorate_resilience::outlier::{
+use quorate_balance::outlier::{
     Config, ConsecutiveFailures, Detector, Event, FailurePercentage, SuccessRate, Tally,
 };
 use quorate_types::{Duration, Instant, Rng};
@@ -166,7 +166,7 @@ fn ours_does_what_grpc_go_did() {
         let words: Vec<&str> = text.split(' ').collect();
         let number = |word: &str| word.parse::<u32>().expect("a number");
         if let Some(config) = reported(&words) {
-            let mut ours = Detector::new(config.validate().expect("it works"), Instant::ZERO);
+            let mut ours = Detector::new(config, Instant::ZERO).expect("it works");
             let tallies = (0..number(words[7]) as usize).map(|host| ours.insert(host)).collect();
             (detector, now) = (Some((ours, tallies)), Duration::ZERO);
             continue;
@@ -255,8 +255,7 @@ struct Pair {
 
 impl Pair {
     fn new(config: Config, reading: Reading, hosts: usize) -> Self {
-        let valid = config.validate().expect("it works");
-        let mut ours = Detector::new(valid, Instant::ZERO);
+        let mut ours = Detector::new(config, Instant::ZERO).expect("it works");
         let tallies = (0..hosts).map(|host| ours.insert(host)).collect();
         let a50 = A50 { reading, config, addresses: vec![Address::default(); hosts] };
         Self { a50, ours, tallies, sweeps: 0, ejected: 0, returned: 0 }
@@ -393,7 +392,7 @@ fn in_a_row(threshold: u32, percent: u32, hosts: usize) -> (Detector<usize>, Out
         consecutive_failures: Some(rule),
         ..Config::off()
     };
-    let ours = Detector::new(config.validate().expect("it works"), Instant::ZERO);
+    let ours = Detector::new(config, Instant::ZERO).expect("it works");
     let theirs =
         OutlierDetector::new().max_ejection_percent(percent as usize).base_ejection_duration(hour);
     for host in 0..hosts {

@@ -7,13 +7,13 @@ use governor::{
     Quota, RateLimiter as Governor,
     clock::{Clock, FakeRelativeClock},
 };
-use quorate_resilience::rate_limit::{Config, RateLimiter};
+use quorate_resilience::rate_limit::{Config, Gcra};
 use quorate_types::{Duration, Instant};
 
 use crate::{chance, pick, traces};
 
-fn ours(period: Duration, burst: u32) -> RateLimiter {
-    RateLimiter::new(Config { rate: 1, period, burst }.validate().expect("it works"))
+fn ours(period: Duration, burst: u32) -> Gcra {
+    Gcra::new(Config { rate: 1, period, burst }).expect("it works")
 }
 
 fn quota(period: Duration, burst: u32) -> Quota {
@@ -64,7 +64,7 @@ fn governor_rounds_the_interval_down_and_ours_up() {
     let governor = Quota::per_second(per_second).replenish_interval();
     assert_eq!(governor, Duration::from_nanos(3_333), "300,030 pass in a second");
     let config = Config { rate: 300_000, burst: 1, ..Config::default() };
-    let limiter = RateLimiter::new(config.validate().expect("it works"));
+    let limiter = Gcra::new(config).expect("it works");
     assert_eq!(limiter.try_take(1, Instant::ZERO), Ok(()));
     let again = limiter.try_take(1, Instant::ZERO).expect_err("it is spent");
     assert_eq!(again.since(Instant::ZERO), Duration::from_nanos(3_334), "299,940 pass");

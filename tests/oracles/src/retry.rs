@@ -4,28 +4,18 @@
 use backon::{BackoffBuilder as _, ExponentialBuilder};
 use quorate_resilience::{
     backoff, retry,
-    retry_budget::{Config, RetryBudget, Share},
+    retry_budget::{Config, RetryBudget},
 };
 use quorate_types::{Duration, Instant, Rng};
 use tower::retry::budget::{Budget as _, TpsBudget};
 use tower_resilience_retry::{ExponentialBackoff, IntervalFunction as _};
 
-use crate::{chance, millis, pick, traces};
+use crate::{chance, millis, paused, pick, traces};
 
 const WINDOW: Duration = Duration::from_secs(10);
 
 fn budget(ratio: f64, per_second_min: u32) -> RetryBudget {
-    let share = Share { ratio, per_second_min, window: WINDOW };
-    RetryBudget::new(Config::Share(share).validate().expect("it works"))
-}
-
-/// A runtime whose time stands until it is moved.
-fn paused() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("it starts")
+    RetryBudget::new(Config { ratio, per_second_min, window: WINDOW }).expect("it works")
 }
 
 #[test]
@@ -87,8 +77,7 @@ fn the_steps_of_retries_are_backons() {
         let base = millis(pick(rng, 1, 1_000));
         let max = base + millis(pick(rng, 0, 60_000));
         let factor = pick(rng, 10, 40) as f64 / 10.0;
-        let config = retry::Config { base, factor, max, ..retry::Config::default() };
-        let ours = config.validate().expect("it works");
+        let ours = retry::Config { base, factor, max, ..retry::Config::default() };
         let theirs = ExponentialBuilder::new()
             .with_min_delay(base)
             .with_max_delay(max)
@@ -105,8 +94,7 @@ fn the_steps_of_retries_are_backons() {
 
 #[test]
 fn backon_adds_its_jitter_to_the_step_and_ours_draws_below_it() {
-    let config = retry::Config { base: millis(100), ..retry::Config::default() };
-    let ours = config.validate().expect("it works");
+    let ours = retry::Config { base: millis(100), ..retry::Config::default() };
     let mut rng = Rng::new(1);
     let (mut ours_least, mut theirs_least) = (Duration::MAX, Duration::MAX);
     for seed in 0..1_000 {
@@ -129,7 +117,7 @@ fn the_pauses_of_connections_are_tower_resiliences() {
         let max = base + millis(pick(rng, 0, 200_000));
         let factor = pick(rng, 10, 40) as f64 / 10.0;
         let config = backoff::Config { base, factor, jitter: 0.0, max };
-        let mut ours = backoff::Backoff::new(config.validate().expect("it works"));
+        let mut ours = backoff::Backoff::new(config).expect("it works");
         let theirs =
             ExponentialBackoff::new(base).multiplier(factor).expect("it works").max_interval(max);
         for attempt in 0..25 {

@@ -7,9 +7,12 @@ use tower::discover::Discover;
 
 use crate::{
     Balancer, Connect, Discovered, Endpoint, Http2Connector, Interceptors, LeastRequests, Policy,
-    Resolver, SlowStart, options::Options, service::Shared, worker::Worker,
+    Resolver, SlowStart, options::Options, outlier, service::Shared, worker::Worker,
 };
-use quorate_resilience::{backoff, hang, outlier};
+use quorate_resilience::{
+    ConfigError,
+    backoff::{self, Backoff},
+};
 
 /// If the share of serving endpoints that are not ejected is below this, ejections are ignored.
 /// (Envoy's default.)
@@ -40,9 +43,8 @@ impl Default for BalancerBuilder {
         let options = Options {
             policy: Arc::new(LeastRequests),
             connect: Arc::new(Http2Connector::new()),
-            backoff: backoff::ValidConfig::default(),
-            outlier: outlier::ValidConfig::default(),
-            hang: hang::ValidConfig::default(),
+            backoff: Backoff::default(),
+            outlier: outlier::Config::default(),
             panic_threshold: PANIC_THRESHOLD_DEFAULT,
             slow_start: None,
             health: None,
@@ -69,23 +71,23 @@ impl BalancerBuilder {
 
     /// Sets the pauses between attempts to connect to an endpoint. Default as in gRPC: 1 s,
     /// multiplied by 1.6 each time, at most 120 s.
-    pub const fn backoff(mut self, backoff: backoff::ValidConfig) -> Self {
-        self.options.backoff = backoff;
-        self
+    ///
+    /// # Errors
+    /// The first invalid field.
+    pub fn backoff(mut self, config: backoff::Config) -> Result<Self, ConfigError> {
+        self.options.backoff = Backoff::new(config)?;
+        Ok(self)
     }
 
     /// Sets when failing endpoints are ejected for a while. Default [`outlier::Config::default`];
     /// [`outlier::Config::off`] disables it.
-    pub const fn outlier(mut self, outlier: outlier::ValidConfig) -> Self {
-        self.options.outlier = outlier;
-        self
-    }
-
-    /// Sets when a call without an answer is a failure of its endpoint, and whether one call at a
-    /// time may outlast its caller to find that out. Default [`hang::Config::default`].
-    pub const fn hang(mut self, hang: hang::ValidConfig) -> Self {
-        self.options.hang = hang;
-        self
+    ///
+    /// # Errors
+    /// The first invalid field.
+    pub fn outlier(mut self, config: outlier::Config) -> Result<Self, ConfigError> {
+        config.validate()?;
+        self.options.outlier = config;
+        Ok(self)
     }
 
     /// If the share of serving endpoints that are not ejected is below this, the ejected ones get

@@ -21,7 +21,7 @@ use crate::{
     http2::{Calls, KeepAlive},
 };
 use quorate_net::{Dial, Tls};
-use quorate_resilience::layers::{BoxError, BoxFuture};
+use quorate_resilience::{BoxError, BoxFuture};
 use quorate_runtime::tcp;
 use quorate_types::Duration;
 

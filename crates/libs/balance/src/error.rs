@@ -3,7 +3,7 @@
 use http::Request;
 use tonic::body::Body;
 
-use quorate_resilience::layers::BoxError;
+use quorate_resilience::BoxError;
 use quorate_types::Duration;
 
 /// Why a request got no response.

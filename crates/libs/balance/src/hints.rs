@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::Extensions;
 
-/// The key for the consistent-hash policies: calls with the same key go to the same endpoint while
+/// The key for consistent hashing: calls with the same key go to the same endpoint while
 /// it is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKey(pub u64);

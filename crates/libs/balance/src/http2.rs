@@ -4,6 +4,7 @@
 //! (`docs/decisions/0014-calls-without-tasks.md`). Only requests that take time, such as streams,
 //! have a separate task here.
 
+mod heard;
 #[cfg(test)]
 mod tests;
 
@@ -33,7 +34,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Status, body::Body};
 
-use super::{BoxError, CallError, heard::Heard};
+use self::heard::Heard;
+use super::{BoxError, CallError};
 use quorate_types::Duration;
 
 /// The flow-control window of a connection. Fixed, not adaptive: with an adaptive one, h2 closes
@@ -421,7 +423,13 @@ impl Upload {
                     return Poll::Ready(Ok(()));
                 }
             }
-            let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            // A panic of this task would leave the call waiting.
+            let polled =
+                quorate_runtime::catch_panic(|| Pin::new(&mut self.body).poll_frame(context))
+                    .unwrap_or_else(|panic| {
+                        Poll::Ready(Some(Err(Status::internal(panic.to_string()))))
+                    });
+            let frame = match ready!(polled) {
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => {
                     tracing::debug!(%error, "reading a request body failed");

@@ -25,7 +25,6 @@ mod connection;
 mod endpoint;
 mod error;
 mod health;
-mod heard;
 mod hints;
 mod http2;
 mod intercept;
@@ -34,6 +33,7 @@ mod member;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod options;
+pub mod outlier;
 mod panics;
 pub mod policy;
 mod report;
@@ -59,10 +59,9 @@ pub use load::Load;
 pub use metrics::Metrics;
 pub use options::SlowStart;
 pub use policy::{
-    LeastRequests, Maglev, PeakEwma, PickFirst, Policy, Random, RingHash, RoundRobin, Weighted,
-    ZoneAware,
+    LeastRequests, PeakEwma, PickFirst, Policy, Random, RingHash, RoundRobin, Weighted,
 };
-pub use resolve::{Discovered, Dns, Resolver, Static, Subset};
+pub use resolve::{Discovered, Dns, Resolver, Static};
 pub use service::{Balancer, Picked};
 pub use subchannel::Connectivity;
 pub use view::{BalancerView, EndpointView};
@@ -70,9 +69,8 @@ pub use view::{BalancerView, EndpointView};
 #[cfg(feature = "metrics")]
 pub use prometheus_client;
 pub use quorate_resilience::{
-    backoff, hang,
-    layers::{BoxError, BoxFuture, NotSent, Repeatable, Tried},
-    outlier,
+    BoxError, BoxFuture, ConfigError, backoff,
+    grpc::{NotSent, Repeatable, Tried},
 };
 pub use quorate_types::Instant;
 pub use rustls;

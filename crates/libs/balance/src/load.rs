@@ -2,6 +2,7 @@
 //! the policies.
 
 mod call;
+pub(crate) mod ewma;
 
 use std::sync::{
     Arc,
@@ -11,15 +12,10 @@ use std::sync::{
 use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
 
-use crate::subchannel::Usage;
+use crate::{outlier::Tally, subchannel::Usage};
 pub(crate) use call::Call;
-use quorate_resilience::{
-    ewma::{self, PeakEwma, SuccessRate},
-    hang,
-    layers::{BoxError, hang::Monitor},
-    outlier::Tally,
-};
-use quorate_runtime::Clock;
+use ewma::{PeakEwma, SuccessRate};
+use quorate_resilience::BoxError;
 use quorate_types::{Duration, Instant};
 
 /// The upper bounds of the latency histogram's buckets.
@@ -41,10 +37,8 @@ pub(crate) const LATENCY_BOUNDS: [Duration; 12] = [
 /// The minimum latency that a failure counts as: failing fast must not look like being fast.
 const FAILURE_COSTS: Duration = Duration::from_secs(5);
 
-/// This many cancelled calls are a burst, if each follows the previous one within [`BURST_GAP`].
-/// h2 closes a connection after 20 that it had no time to accept.
-const BURST_CALLS: u32 = 10;
-const BURST_GAP: Duration = Duration::from_secs(1);
+/// After this time, an old latency or result has a weight of 1/e, about 37 %; as in Finagle.
+const DECAY: Duration = Duration::from_secs(10);
 
 /// The statistics of an endpoint.
 #[derive(Debug)]
@@ -62,10 +56,6 @@ pub struct Load {
     has_sent: AtomicBool,
     /// Whether a response has arrived on the current connection.
     has_response: AtomicBool,
-    monitor: Arc<Monitor>,
-    /// The number of calls in the latest series of cancellations, and its end in nanoseconds.
-    cancelled: AtomicU32,
-    cancelled_at: AtomicU64,
     /// Why the last call broke, until there is a new connection.
     broke: ArcSwapOption<BoxError>,
     /// Notified when consecutive failures of an endpoint should be checked.
@@ -73,28 +63,19 @@ pub struct Load {
 }
 
 impl Load {
-    pub(crate) fn new(
-        tally: Arc<Tally>,
-        suspicion: Arc<Notify>,
-        hang: hang::ValidConfig,
-        clock: Clock,
-    ) -> Self {
-        let now = clock.now();
+    pub(crate) fn new(tally: Arc<Tally>, suspicion: Arc<Notify>, now: Instant) -> Self {
         Self {
             in_flight: AtomicU32::new(0),
             picks: AtomicU64::new(0),
             successes: AtomicU64::new(0),
             failures: AtomicU64::new(0),
-            latency: PeakEwma::new(ewma::ValidConfig::default(), now),
-            success_rate: SuccessRate::new(ewma::ValidConfig::default(), now),
+            latency: PeakEwma::new(DECAY, now),
+            success_rate: SuccessRate::new(DECAY, now),
             latency_buckets: Default::default(),
             latency_sum_micros: AtomicU64::new(0),
             tally,
             has_sent: AtomicBool::new(false),
             has_response: AtomicBool::new(false),
-            monitor: Arc::new(Monitor::new(hang, clock)),
-            cancelled: AtomicU32::new(0),
-            cancelled_at: AtomicU64::new(0),
             broke: ArcSwapOption::empty(),
             suspicion,
         }
@@ -102,8 +83,7 @@ impl Load {
 
     /// For an endpoint without a balancer, with calls in flight that never end.
     pub(crate) fn detached(in_flight: u32) -> Self {
-        let load =
-            Self::new(Arc::default(), Arc::default(), hang::ValidConfig::default(), Clock::start());
+        let load = Self::new(Arc::default(), Arc::default(), Instant::ZERO);
         load.in_flight.store(in_flight, Ordering::Relaxed);
         load
     }
@@ -126,8 +106,8 @@ impl Load {
         self.successes.load(Ordering::Relaxed)
     }
 
-    /// The number of failed calls: with a code that indicates a broken endpoint, or without a
-    /// response while it hangs. A call whose caller only left early is neither of the two.
+    /// The number of calls that broke, ended with a server error, or exceeded a time limit of this
+    /// process. A cancelled call is neither a success nor a failure.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
@@ -150,7 +130,6 @@ impl Load {
     pub(crate) fn forget(&self, now: Instant) {
         self.latency.forget(now);
         self.success_rate.forget(now);
-        self.monitor.detector().forget();
     }
 
     /// The share of its latest calls that it answered, from 0 to 1.
@@ -165,46 +144,19 @@ impl Load {
         (buckets, Duration::from_micros(self.latency_sum_micros.load(Ordering::Relaxed)))
     }
 
-    /// Records that a call has had no response for `waited`. That is a failure if no other had one.
-    pub(crate) fn silent(&self, waited: Duration, now: Instant) {
-        if self.monitor.detector().is_silent_since(now.before(waited)) {
-            self.success_rate.record(false, now);
-            self.latency.observe(FAILURE_COSTS, now);
-        }
-    }
-
     pub(crate) fn why_broken(&self) -> Option<Arc<BoxError>> {
         self.broke.load_full()
     }
 
-    /// How the connection that was opened `since` then was used until `now`.
-    pub(crate) fn usage(&self, since: Instant, now: Instant) -> Usage {
-        let is_provoked = self.has_burst(now) && self.cancelled_at() >= since;
-        if is_provoked || self.has_response.load(Ordering::Relaxed) {
+    /// How the current connection was used.
+    pub(crate) fn usage(&self) -> Usage {
+        if self.has_response.load(Ordering::Relaxed) {
             Usage::Worked
         } else if self.has_sent.load(Ordering::Relaxed) {
             Usage::Unanswered
         } else {
             Usage::Unused
         }
-    }
-
-    fn cancelled_at(&self) -> Instant {
-        Instant::from_nanos(self.cancelled_at.load(Ordering::Relaxed))
-    }
-
-    fn cancel(&self, now: Instant) {
-        if now.since(self.cancelled_at()) > BURST_GAP {
-            self.cancelled.store(0, Ordering::Relaxed);
-        }
-        self.cancelled.fetch_add(1, Ordering::Relaxed);
-        self.cancelled_at.store(now.as_nanos(), Ordering::Relaxed);
-    }
-
-    /// Whether callers have just cancelled so many calls that a server may close its connection.
-    fn has_burst(&self, now: Instant) -> bool {
-        self.cancelled.load(Ordering::Relaxed) >= BURST_CALLS
-            && now.since(self.cancelled_at()) <= BURST_GAP
     }
 
     /// Forgets how the previous connection was used, and why it broke.

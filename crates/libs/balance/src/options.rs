@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::{Connect, Interceptors, Policy};
-use quorate_resilience::{backoff, hang, outlier};
+use crate::{Connect, Interceptors, Policy, outlier};
+use quorate_resilience::backoff::Backoff;
 use quorate_types::Duration;
 
 /// Gives an endpoint that has just connected fewer calls at first.
@@ -42,9 +42,10 @@ impl SlowStart {
 pub(crate) struct Options {
     pub(crate) policy: Arc<dyn Policy>,
     pub(crate) connect: Arc<dyn Connect>,
-    pub(crate) backoff: backoff::ValidConfig,
-    pub(crate) outlier: outlier::ValidConfig,
-    pub(crate) hang: hang::ValidConfig,
+    /// Each endpoint gets a clone.
+    pub(crate) backoff: Backoff,
+    /// It is valid.
+    pub(crate) outlier: outlier::Config,
     pub(crate) panic_threshold: f64,
     pub(crate) slow_start: Option<SlowStart>,
     pub(crate) health: Option<Arc<str>>,

@@ -4,7 +4,6 @@
 //! Also counts a call as in flight while its response is being read, and ends it at its deadline.
 
 use std::{
-    error::Error as _,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -16,10 +15,7 @@ use tokio::time::Sleep;
 use tonic::{Code, Status, body::Body};
 
 use crate::load::Call;
-use quorate_resilience::layers::{
-    Outcome, code_in,
-    hang::{Provoked, Reading},
-};
+use quorate_resilience::grpc::{Outcome, code_in};
 
 /// The status of a response that ended without one: the request may have been processed.
 fn truncated() -> Status {
@@ -57,10 +53,7 @@ impl HttpBody for Reported {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
-        let Poll::Ready(mut frame) = Pin::new(&mut this.body).poll_frame(context) else {
-            if let Some(call) = &mut this.call {
-                call.reading.wait();
-            }
+        let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
             if let Some(deadline) = &mut this.deadline {
                 ready!(deadline.as_mut().poll(context));
                 this.deadline = None;
@@ -70,22 +63,16 @@ impl HttpBody for Reported {
             }
             return Poll::Pending;
         };
-        match &mut frame {
+        match &frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
                     let code = code_in(trailers).unwrap_or(Code::Unknown);
                     this.end(Outcome::Status(code));
                 } else if let Some(call) = &mut this.call {
-                    call.reading = Reading::Received;
+                    call.received();
                 }
             }
-            Some(Err(status)) => {
-                let call = this.call.as_ref().zip(status.source());
-                if call.is_some_and(|(call, cause)| call.is_provoked(cause)) {
-                    status.set_source(Arc::new(Provoked(status.clone().into())));
-                }
-                this.end(Provoked::outcome_of(status));
-            }
+            Some(Err(status)) => this.end(Outcome::of_error(status)),
             None if this.call.is_some() => {
                 // Without trailers there is no status, so the stream broke.
                 this.end(Outcome::Broken);

@@ -5,7 +5,6 @@
 //! is its last error.
 
 mod dns;
-mod subset;
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +16,6 @@ use std::{
 };
 
 pub use dns::Dns;
-pub use subset::Subset;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tower::discover::Change;

@@ -17,11 +17,11 @@ use arc_swap::ArcSwap;
 use http::{Extensions, Request, Response};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, body::Body};
-use tower::{Service, util::Either};
+use tower::Service;
 use tracing::Instrument as _;
 
 use crate::{
@@ -33,8 +33,9 @@ use crate::{
     report::Reported,
     snapshot::Snapshot,
 };
-use quorate_resilience::layers::{
-    Due, NotSent, Outcome, Repeatable, Tried, code_of, hang::Role, timeout_in,
+use quorate_resilience::{
+    Deadline,
+    grpc::{NotSent, Outcome, Tried, code_of, set_timeout},
 };
 use quorate_runtime::Clock;
 use quorate_types::Duration;
@@ -174,13 +175,13 @@ impl Shared {
 /// [`HashKey`](super::HashKey), [`WaitForReady`](super::WaitForReady), [`Prefer`] or [`Avoid`] into
 /// the extensions of a request to set options for that call; a response's extensions contain
 /// [`ServedBy`]. The deadline in `grpc-timeout` is enforced on this side too, with
-/// DEADLINE_EXCEEDED.
+/// DEADLINE_EXCEEDED. Its expiry counts against the endpoint, unless the extensions have it as an
+/// inherited [`Deadline`].
 ///
 /// Each attempt has a `tracing` span `attempt` at level debug, with its `endpoint` and the number
 /// of the `attempt`.
 ///
-/// Dropping the future of a call cancels it at the endpoint, except for one call at a time to an
-/// endpoint that answers nothing: see [`BalancerBuilder::hang`](super::BalancerBuilder::hang).
+/// Dropping the future of a call cancels it at the endpoint.
 #[derive(Clone, Debug)]
 pub struct Balancer {
     shared: Arc<Shared>,
@@ -315,7 +316,7 @@ fn send(
     balance: Balancer,
     mut request: Request<Body>,
 ) -> impl Future<Output = Result<Response<Body>, Status>> + Send {
-    let deadline = deadline_of(&request);
+    let deadline = Deadline::of(&request);
     avoid_tried(&mut request);
     // A block instead of an async function, which would store the request twice.
     async move {
@@ -337,20 +338,19 @@ fn send(
                     in_time(deadline, chosen).await??
                 }
             };
-            if let Some(deadline) = deadline
-                && waited
-            {
-                Due::at(deadline).write_timeout(request.headers_mut());
+            match deadline.map(Deadline::left) {
+                Some(Duration::ZERO) => return Err(deadline_exceeded()),
+                Some(left) if waited => set_timeout(request.headers_mut(), left),
+                _ => {}
             }
             if let Some(tried) = request.extensions().get::<Tried>() {
                 tried.note(Arc::clone(picked.backend.endpoint().shared_address()));
             }
-            let (again, error) =
-                match picked.send(request, deadline, retries + 1, Role::Ordinary).await {
-                    Ok(answered) => return Ok(answered),
-                    Err(CallError::Broken(error)) => return Err(Status::from_error(error)),
-                    Err(CallError::NotSent(again, error)) => (again, error),
-                };
+            let (again, error) = match picked.send(request, deadline, retries + 1).await {
+                Ok(answered) => return Ok(answered),
+                Err(CallError::Broken(error)) => return Err(Status::from_error(error)),
+                Err(CallError::NotSent(again, error)) => (again, error),
+            };
             retries += 1;
             request = *again;
             let hints = request.extensions_mut();
@@ -374,10 +374,15 @@ fn send(
 
 /// Limits waiting for an endpoint by the deadline of the call. After sending, the deadline is
 /// enforced elsewhere.
-async fn in_time<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Result<T, Status> {
+async fn in_time<T>(
+    deadline: Option<Deadline>,
+    wait: impl Future<Output = T>,
+) -> Result<T, Status> {
     match deadline {
         None => Ok(wait.await),
-        Some(at) => timeout_at(at, wait).await.map_err(|_| deadline_exceeded()),
+        Some(deadline) => {
+            timeout_at(deadline.instant(), wait).await.map_err(|_| deadline_exceeded())
+        }
     }
 }
 
@@ -391,7 +396,7 @@ fn avoid_tried(request: &mut Request<Body>) {
     }
 }
 
-/// An endpoint that was chosen for a call. It extends only a call that is marked as [`Repeatable`].
+/// An endpoint that was chosen for a call.
 #[derive(Clone)]
 #[must_use]
 pub struct Picked {
@@ -403,12 +408,6 @@ pub struct Picked {
 }
 
 impl Picked {
-    /// Records that a call has had no response for `waited`. Unless the endpoint has answered others
-    /// meanwhile, the policies treat that as a failure, although a response may still arrive.
-    pub fn record_silence(&self, waited: Duration) {
-        self.backend.load().silent(waited, self.clock.now());
-    }
-
     /// Sets the number of the attempt; the first is 1.
     pub fn for_attempt(self, attempt: u32) -> Self {
         Self { attempt, ..self }
@@ -440,44 +439,22 @@ impl Picked {
     fn send(
         &self,
         request: Request<Body>,
-        deadline: Option<Instant>,
+        deadline: Option<Deadline>,
         attempt: u32,
-        role: Role,
     ) -> impl Future<Output = Result<Response<Body>, CallError>> + Send {
         let span = tracing::debug_span!("attempt", endpoint = self.address(), attempt);
-        span.in_scope(|| self.attempt(request, deadline, role)).instrument(span)
-    }
-
-    fn attempt(
-        &self,
-        mut request: Request<Body>,
-        mut deadline: Option<Instant>,
-        role: Role,
-    ) -> impl Future<Output = Result<Response<Body>, CallError>> + Send {
-        let load = Arc::clone(self.backend.shared_load());
-        let (call, extension) = Call::start(load, self.clock, &mut request, role);
-        if Due::kept_outside(&request).is_some() {
-            deadline = None;
-        } else if let Some(extension) = &extension {
-            deadline = deadline.map(|deadline| deadline.max(extension.until().instant()));
-        }
-        let send = || exchange(call, self.connection.call(request), deadline);
-        let answer = match extension {
-            None => Either::Left(send()),
-            Some(extension) => Either::Right(extension.run(send)),
-        };
-        async move {
-            let mut response = match answer {
-                Either::Left(answer) => answer.await?,
-                Either::Right(answer) => answer.await?,
-            };
+        let call = Call::start(Arc::clone(self.backend.shared_load()), self.clock, deadline);
+        let answer = span.in_scope(|| self.connection.call(request));
+        let attempt = async move {
+            let mut response = exchange(call, answer, deadline).await?;
             let endpoint = self.backend.endpoint();
             response.extensions_mut().insert(ServedBy {
                 id: Arc::clone(endpoint.shared_id()),
                 address: Arc::clone(endpoint.shared_address()),
             });
             Ok(response)
-        }
+        };
+        attempt.instrument(span)
     }
 }
 
@@ -485,9 +462,9 @@ impl Picked {
 async fn exchange(
     mut call: Call,
     answer: BoxFuture<Result<Response<Body>, CallError>>,
-    deadline: Option<Instant>,
+    deadline: Option<Deadline>,
 ) -> Result<Response<Body>, CallError> {
-    let mut timer = deadline.map(|at| Box::pin(sleep_until(at)));
+    let mut timer = deadline.map(|deadline| Box::pin(sleep_until(deadline.instant())));
     let answered = match &mut timer {
         None => answer.await,
         Some(timer) => tokio::select! {
@@ -500,7 +477,7 @@ async fn exchange(
         Ok(response) => response,
         // This only shows that the connection is closed, not that the endpoint fails.
         Err(not_sent @ CallError::NotSent(..)) => {
-            call.not_sent();
+            call.ended(Outcome::NotSent);
             return Err(not_sent);
         }
         Err(CallError::Broken(error)) => return Err(CallError::Broken(call.broke(error))),
@@ -531,10 +508,8 @@ impl Service<Request<Body>> for Picked {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let picked = self.clone();
         Box::pin(async move {
-            let deadline = deadline_of(&request);
-            let may_extend = request.extensions().get() == Some(&Repeatable(true));
-            let role = if may_extend { Role::Ordinary } else { Role::Bounded };
-            match picked.send(request, deadline, picked.attempt, role).await {
+            let deadline = Deadline::of(&request);
+            match picked.send(request, deadline, picked.attempt).await {
                 Ok(answered) => Ok(answered),
                 Err(CallError::Broken(error)) => Err(Status::from_error(error)),
                 Err(CallError::NotSent(_, error)) => {
@@ -544,12 +519,4 @@ impl Service<Request<Body>> for Picked {
             }
         })
     }
-}
-
-/// The deadline of an outer layer, if there is one, else that in `grpc-timeout`, counted from now.
-fn deadline_of(request: &Request<Body>) -> Option<Instant> {
-    if let Some(kept) = Due::kept_outside(request) {
-        return Some(kept.instant());
-    }
-    Instant::now().checked_add(timeout_in(request.headers())?)
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use quorate_resilience::backoff::{Backoff, ValidConfig};
+use quorate_resilience::backoff::Backoff;
 use quorate_types::{Duration, Instant, Rng};
 
 /// gRPC's connectivity states. Only the subchannel changes them.
@@ -63,7 +63,7 @@ pub(crate) enum Usage {
     Unused,
     /// Calls were sent, and none was answered.
     Unanswered,
-    /// A call was answered, or callers provoked its end.
+    /// A call was answered.
     Worked,
 }
 
@@ -84,8 +84,7 @@ pub(crate) struct Subchannel {
 }
 
 impl Subchannel {
-    pub(crate) fn new(config: ValidConfig) -> Self {
-        let backoff = Backoff::new(config);
+    pub(crate) fn new(backoff: Backoff) -> Self {
         Self {
             state: Connectivity::Idle,
             begun_at: Instant::ZERO,

@@ -12,17 +12,12 @@ use std::{convert::Infallible, sync::Arc};
 
 use tokio_stream::StreamExt as _;
 use tonic::Code;
-use tower::{Layer as _, Service as _, discover::Change};
+use tower::discover::Change;
 
 use self::fleet::{Fleet, Nature};
 use super::{
     Avoid, Balancer, Connectivity, Endpoint, HashKey, LeastRequests, NotSent, PickFirst, Prefer,
-    RingHash, RoundRobin, Static, WaitForReady,
-};
-use quorate_resilience::{
-    hedge,
-    layers::{GrpcHedgeLayer, Repeatable, Tried},
-    outlier,
+    RingHash, RoundRobin, Static, Tried, WaitForReady, outlier,
 };
 use quorate_types::Duration;
 
@@ -290,7 +285,8 @@ async fn where_too_many_are_out_all_are_called() {
     let balance = Balancer::builder()
         .policy(RoundRobin::new())
         .connect(fleet.clone())
-        .outlier(all.validate().expect("it works"))
+        .outlier(all)
+        .expect("it is valid")
         .resolve(fleet.list());
     balance.ready().await.expect("it comes up");
     fleet.each(|nature| nature.code = Code::Internal);
@@ -355,34 +351,6 @@ async fn another_attempt_of_a_call_goes_to_another_endpoint() {
         assert_eq!(tried.addresses().len(), 2);
     }
     assert_eq!(fleet.served(), [10, 10], "one key, and yet not one endpoint");
-}
-
-#[tokio::test(start_paused = true)]
-async fn hedged_calls_get_past_a_silent_endpoint_and_find_it_out() {
-    let fleet = Fleet::of(2);
-    let builder = Balancer::builder().policy(RingHash::new()).connect(fleet.clone());
-    let balance = builder.resolve(fleet.list());
-    balance.ready().await.expect("it comes up");
-    fleet.until_view(&balance, |view| view.endpoints.iter().all(|e| e.state == "READY")).await;
-    let config = hedge::Config { copies_max: 2, delay: hedge::Delay::Fixed(20 * MS) };
-    let layer = GrpcHedgeLayer::new(config.validate().expect("it works")).budget(None);
-    let with_key = |hints: &mut http::Extensions| {
-        hints.insert(HashKey(7));
-    };
-    fleet.call_with(&balance, with_key).await.expect("it answers");
-    let silent = fleet.served().iter().position(|served| *served == 1).expect("one did");
-    fleet.change(silent, |nature| nature.answers_in = 3_600_000 * MS);
-    for _ in 0..200 {
-        let mut request = fleet::request();
-        request.extensions_mut().insert(HashKey(7));
-        request.extensions_mut().insert(Repeatable(true));
-        layer.layer(balance.clone()).call(request).await.expect("it is answered");
-    }
-    // If each call were abandoned for another one's response, it would appear healthy indefinitely.
-    fleet.until_view(&balance, |view| view.endpoints[silent].ejected).await;
-    let won = layer.stats().won;
-    assert!((5..200).contains(&won), "the second copy won {won} times, and then there was none");
-    fleet.until_view(&balance, |view| view.endpoints[silent].in_flight == 0).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use tower::discover::{Change, Discover};
 use crate::{
     BoxError, Connection, Connectivity, Endpoint, Load, health,
     member::{Health, Member},
+    outlier::{self, Detector},
     panics,
     policy::{Backend, Candidates, Connects, Picker},
     service::Shared,
@@ -19,7 +20,6 @@ use crate::{
     subchannel::{Subchannel, Usage},
 };
 use quorate_net::Fault;
-use quorate_resilience::outlier::{self, Detector};
 use quorate_types::{Instant, Rng};
 
 /// The maximum number of queued events.
@@ -77,7 +77,8 @@ where
         let (reports, events) = mpsc::channel(EVENTS_WAITING_MAX);
         let now = shared.clock.now();
         Self {
-            detector: Detector::new(shared.options.outlier, now),
+            detector: Detector::new(shared.options.outlier, now)
+                .expect("the builder has checked it"),
             rng: Rng::new(shared.options.seed).stream("worker"),
             shared,
             discover: Some(Box::pin(discover)),
@@ -193,9 +194,8 @@ where
         tracing::debug!(endpoint = endpoint.address(), "endpoint added");
         self.last_number += 1;
         let tally = self.detector.insert(self.last_number);
-        let Shared { options, clock, .. } = &*self.shared;
-        let load = Arc::new(Load::new(tally, Arc::clone(&self.suspicion), options.hang, *clock));
-        let subchannel = Subchannel::new(self.shared.options.backoff);
+        let load = Arc::new(Load::new(tally, Arc::clone(&self.suspicion), self.now()));
+        let subchannel = Subchannel::new(self.shared.options.backoff.clone());
         self.members.insert(index, Member::new(self.last_number, endpoint, load, subchannel));
     }
 
@@ -243,7 +243,7 @@ where
             }
             Event::Closed(error) => {
                 tracing::debug!(endpoint = address, "connection closed");
-                let usage = member.load.usage(member.ready_since, now);
+                let usage = member.load.usage();
                 member.subchannel.closed(usage, now, &mut self.rng);
                 let message = match &error {
                     Some(error) => format!("the connection was closed: {}", root_cause(&**error)),

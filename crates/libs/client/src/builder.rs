@@ -23,11 +23,12 @@ use crate::{
 };
 use quorate_balance::{
     Balancer, BalancerBuilder, Endpoint, Http2Connector, Interceptors, KEEPALIVE_INTERVAL,
-    LeastRequests, Policy,
+    LeastRequests, Policy, outlier,
 };
 use quorate_net::Token;
 use quorate_resilience::{
-    backoff, circuit_breaker, concurrency_limit, outlier, retry, retry_budget,
+    ConfigError, backoff, breaker, limiter, retry,
+    retry_budget::{self, RetryBudget},
 };
 use quorate_types::Duration;
 
@@ -91,7 +92,7 @@ pub struct ClientBuilder {
     token: Option<Source>,
     balance: BalancerBuilder,
     discover: bool,
-    retry_budget: Option<retry_budget::ValidConfig>,
+    retry_budget: Option<retry_budget::Config>,
     stack: Settings,
 }
 
@@ -106,10 +107,11 @@ impl Default for ClientBuilder {
             token: None,
             balance: Balancer::builder()
                 .policy(LeastRequests)
-                .outlier(outliers().validate().expect("its settings are in range"))
-                .backoff(BACKOFF.validate().expect("its settings are in range")),
+                .outlier(outliers())
+                .and_then(|builder| builder.backoff(BACKOFF))
+                .expect("the constants are valid"),
             discover: true,
-            retry_budget: Some(retries::BUDGET.validate().expect("its settings are in range")),
+            retry_budget: Some(retries::BUDGET),
             stack: Settings::default(),
         }
     }
@@ -172,9 +174,9 @@ impl ClientBuilder {
     /// the renewals of guards do not count.
     ///
     /// ```
-    /// use quorate_client::{Client, resilience::retry_budget::{Config, Share}};
+    /// use quorate_client::{Client, resilience::retry_budget::Config};
     ///
-    /// let budget = Config::Share(Share { ratio: 0.1, ..Share::default() }).validate()?;
+    /// let budget = Config { ratio: 0.1, ..Config::default() };
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
     ///     .retry_budget(Some(budget))
@@ -182,7 +184,7 @@ impl ClientBuilder {
     /// assert_eq!(client.retry_stats().held_back, 0);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub const fn retry_budget(mut self, budget: Option<retry_budget::ValidConfig>) -> Self {
+    pub const fn retry_budget(mut self, budget: Option<retry_budget::Config>) -> Self {
         self.retry_budget = budget;
         self
     }
@@ -193,7 +195,7 @@ impl ClientBuilder {
     /// after 1 s. `None` disables them.
     ///
     /// Failures are broken connections, no response by the deadline or before another node
-    /// responded after a long silence, and UNAVAILABLE, INTERNAL, UNKNOWN, DEADLINE_EXCEEDED or
+    /// responded to a hedge, and UNAVAILABLE, INTERNAL, UNKNOWN, DEADLINE_EXCEEDED or
     /// DATA_LOSS without a reason. A node that gives a reason works, so an election opens no
     /// breaker. Attempts with less than 500 ms left do not count.
     ///
@@ -203,17 +205,17 @@ impl ClientBuilder {
     /// and the renewals of guards are never rejected. See [`Client::circuit_breaker`].
     ///
     /// ```
-    /// use quorate_client::{Client, resilience::circuit_breaker::Config};
+    /// use quorate_client::{Client, resilience::breaker::Config};
     ///
     /// let breaker = Config { consecutive_failures: Some(10), ..Config::default() };
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
-    ///     .circuit_breaker(Some(breaker.validate()?))
+    ///     .circuit_breaker(Some(breaker))
     ///     .build()?;
-    /// assert!(client.circuit_breaker().is_some());
+    /// assert!(client.circuit_breaker("127.0.0.1:7401").is_some());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub const fn circuit_breaker(mut self, config: Option<circuit_breaker::ValidConfig>) -> Self {
+    pub const fn circuit_breaker(mut self, config: Option<breaker::Config>) -> Self {
         self.stack.circuit_breaker = config;
         self
     }
@@ -224,27 +226,23 @@ impl ClientBuilder {
     ///
     /// The default is the maximum that a node accepts, so larger bursts wait here. The limit is
     /// not adaptive, because the nodes' limit is: they know which calls are important
-    /// (`--overload-control`), and calls that they reject are retried within the budget. If many
-    /// calls of one kind share a client, an adaptive limit may be better. If the queue is full, or
-    /// a call waited too long, it fails with RESOURCE_EXHAUSTED and the reason `LIMIT_REACHED`.
+    /// (`--overload-control`), and calls that they reject are retried within the budget. If the
+    /// queue is full, or a call waited too long, it fails with RESOURCE_EXHAUSTED and the reason `LIMIT_REACHED`.
     /// Streams, calls that wait for a lock and the renewals of guards do not count. See
     /// [`Client::concurrency_limit`].
     ///
     /// ```
-    /// use quorate_client::{Client, resilience::concurrency_limit::Config};
+    /// use quorate_client::{Client, resilience::limiter::Config};
     ///
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
-    ///     .concurrency_limit(Some(Config::fixed(64).validate()?))
+    ///     .concurrency_limit(Some(Config::new(64)))
     ///     .build()?;
     /// let limit = client.concurrency_limit().expect("it was just configured");
     /// assert_eq!((limit.stats().limit, limit.stats().refused), (64, 0));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub const fn concurrency_limit(
-        mut self,
-        config: Option<concurrency_limit::ValidConfig>,
-    ) -> Self {
+    pub const fn concurrency_limit(mut self, config: Option<limiter::Config>) -> Self {
         self.stack.concurrency_limit = config;
         self
     }
@@ -254,8 +252,8 @@ impl ClientBuilder {
     /// 250 ms. `None` disables retries: the first failure is returned, even if the node is just
     /// not the leader.
     ///
-    /// `max` also limits the pause that a node requests; `pushback_max` and `attempt_min` are
-    /// ignored. Streams and calls that wait for a lock always reconnect, and renewals of guards
+    /// `max` also limits the pause that a node requests.
+    /// Streams and calls that wait for a lock always reconnect, and renewals of guards
     /// are always retried. A call that a breaker rejected was not sent, and does not count as an
     /// attempt.
     ///
@@ -265,11 +263,11 @@ impl ClientBuilder {
     /// let retry = Config { attempts_max: 2, ..Config::default() };
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
-    ///     .retry(Some(retry.validate()?))
+    ///     .retry(Some(retry))
     ///     .build()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub const fn retry(mut self, config: Option<retry::ValidConfig>) -> Self {
+    pub const fn retry(mut self, config: Option<retry::Config>) -> Self {
         self.stack.retry = config;
         self
     }
@@ -395,7 +393,8 @@ impl ClientBuilder {
     /// # Errors
     /// INVALID_ARGUMENT if there is no endpoint, if one is not `host:port` or has a scheme that
     /// does not match the TLS configuration, if the certificates or the token's file are invalid,
-    /// if a token would leave this machine in plaintext, or if a time limit is zero.
+    /// if a token would leave this machine in plaintext, if a time limit is zero, or if a
+    /// field of a configuration is out of range.
     pub fn build(self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::invalid("a client needs at least one endpoint"));
@@ -430,8 +429,10 @@ impl ClientBuilder {
         let following = self.discover.then(|| Arc::new(RegistryWatch::new(follow_registry)));
         let timeout = self.timeout;
         let reconnect_timeout = self.reconnect_timeout;
-        let retries = Arc::new(Retries::new(self.retry_budget));
-        let stack = Arc::new(Stack::new(self.stack));
+        let invalid = |error: ConfigError| Error::invalid(error.to_string());
+        let budget = self.retry_budget.map(RetryBudget::new).transpose().map_err(invalid)?;
+        let retries = Arc::new(Retries::new(budget));
+        let stack = Arc::new(Stack::new(self.stack).map_err(invalid)?);
         let ids = Arc::new(RequestIds::new());
         let parent = None;
         let interceptors = Interceptors::default();

@@ -30,13 +30,13 @@ use crate::{
         request_ids::RequestIds,
         retries::{Retries, RetryStats},
         router::Router,
-        stack::{Settings, Stack},
+        stack::Stack,
         withdrawals::Withdrawals,
     },
 };
 use quorate_balance::{Balancer, BalancerView, Endpoint, Interceptors};
 use quorate_proto::{CLUSTER_ID_KEY, TraceParent};
-use quorate_resilience::layers::{CircuitBreakerHandle, ConcurrencyLimitHandle};
+use quorate_resilience::{Breaker, Limiter};
 use quorate_types::Duration;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
@@ -183,18 +183,11 @@ impl Client {
     /// INVALID_ARGUMENT if the address is malformed.
     pub fn at(&self, address: &str) -> Result<Self, Error> {
         let endpoint = Endpoint::new(address)?;
-        let settings = Settings {
-            circuit_breaker: None,
-            concurrency_limit: None,
-            retry: None,
-            hedge: false,
-            batching: false,
-        };
         Ok(Self {
             router: Arc::new(self.router.only(endpoint)),
             following: None,
             retries: Arc::new(Retries::new(None)),
-            stack: Arc::new(Stack::new(settings)),
+            stack: Arc::new(Stack::without_retries()),
             ..self.clone()
         })
     }
@@ -223,31 +216,27 @@ impl Client {
         self.retries.stats()
     }
 
-    /// The circuit breakers of this client and its clones: the state of each node's breaker by
-    /// address, the rejected calls, and manual control. `None` if disabled with
+    /// The circuit breaker of the node at `address` (`host:port`), which this client and its clones
+    /// share. `None` if disabled with
     /// [`ClientBuilder::circuit_breaker`](crate::ClientBuilder::circuit_breaker).
     ///
     /// ```
     /// use quorate_client::Client;
     ///
     /// let client = Client::builder().endpoints(["127.0.0.1:7401"]).build()?;
-    /// let breakers = client.circuit_breaker().expect("they are enabled by default");
-    /// breakers.observe(|address, change| println!("{address:?} is {:?}", change.to));
-    /// for (address, state) in breakers.states() {
-    ///     println!("{address:?}: {}", state.name());
-    /// }
-    /// assert_eq!(breakers.stats().refused, 0);
+    /// let breaker = client.circuit_breaker("127.0.0.1:7401").expect("it is enabled by default");
+    /// assert_eq!((breaker.state().name(), breaker.stats().refused), ("closed", 0));
     /// # Ok::<(), quorate_client::Error>(())
     /// ```
     #[must_use]
-    pub fn circuit_breaker(&self) -> Option<CircuitBreakerHandle> {
-        self.stack.circuit_breaker()
+    pub fn circuit_breaker(&self, address: &str) -> Option<Breaker> {
+        self.stack.breaker(address, &self.router)
     }
 
-    /// The state of the concurrency limit of this client and its clones. `None` if disabled with
+    /// The concurrency limit of this client and its clones. `None` if disabled with
     /// [`ClientBuilder::concurrency_limit`](crate::ClientBuilder::concurrency_limit).
     #[must_use]
-    pub fn concurrency_limit(&self) -> Option<ConcurrencyLimitHandle> {
+    pub fn concurrency_limit(&self) -> Option<Limiter> {
         self.stack.concurrency_limit()
     }
 

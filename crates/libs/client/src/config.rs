@@ -8,8 +8,8 @@ use crate::{
         reconcile::{Entry, Reconciling, Watched, is_compacted},
         resume::{Disposition, Opened, Resume, Resuming},
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::config::v1::{
     DeleteRequest, DeleteResponse, Document, DocumentEvent, EffectiveRequest, EffectiveResponse,
     GetRequest, GetResponse, HistoryRequest, HistoryResponse, ListRequest, ListResponse,
@@ -123,7 +123,7 @@ impl Watched for WatchRequest {
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Opened<WatchResponse> {
+    async fn open(self, node: Picked) -> Opened<WatchResponse> {
         ConfigServiceClient::new(node).watch(self.request).await
     }
 

@@ -8,9 +8,9 @@ use crate::{
         reconcile::is_compacted,
         resume::{Disposition, Opened, Resume},
     },
-    client::stack::Node,
     lease::renewal::awaited,
 };
+use quorate_balance::Picked;
 use quorate_proto::{
     election::v1::{
         LeaderRequest, LeaderResponse, ObserveRequest, ObserveResponse, ProclaimRequest,
@@ -205,7 +205,7 @@ pub struct Observing {
 impl Resume for Observing {
     type Response = ObserveResponse;
 
-    async fn open(self, node: Node) -> Opened<ObserveResponse> {
+    async fn open(self, node: Picked) -> Opened<ObserveResponse> {
         ElectionServiceClient::new(node).observe(self.request).await
     }
 

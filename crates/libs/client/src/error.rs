@@ -22,7 +22,7 @@ use quorate_proto::{
         settles_earlier_attempts,
     },
 };
-use quorate_resilience::layers::{NotSent, REFUSAL_DOMAIN};
+use quorate_resilience::grpc::{NotSent, REFUSAL_DOMAIN};
 use quorate_types::Duration;
 
 /// A call that failed.

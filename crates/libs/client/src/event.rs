@@ -9,8 +9,8 @@ use crate::{
         RESPONSE_BYTES_MAX,
         resume::{Disposition, Opened, Resume},
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::{
     command::v1::Reason,
     event::v1::{
@@ -305,7 +305,7 @@ impl Events {
     }
 }
 
-fn stub(node: Node) -> EventServiceClient<Node> {
+fn stub(node: Picked) -> EventServiceClient<Picked> {
     EventServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
@@ -314,7 +314,7 @@ impl Resume for ReadRequest {
 
     const ENDS: bool = true;
 
-    async fn open(self, node: Node) -> Opened<ReadResponse> {
+    async fn open(self, node: Picked) -> Opened<ReadResponse> {
         stub(node).read(self).await
     }
 
@@ -347,7 +347,7 @@ impl Resume for ReadRequest {
 impl Resume for SubscribeRequest {
     type Response = SubscribeResponse;
 
-    async fn open(self, node: Node) -> Opened<SubscribeResponse> {
+    async fn open(self, node: Picked) -> Opened<SubscribeResponse> {
         stub(node).subscribe(self).await
     }
 

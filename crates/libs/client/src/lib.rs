@@ -6,7 +6,7 @@
 //! always with the same id. Streams resume at their position. A [`LockGuard`], a [`SessionGuard`]
 //! and a [`Registration`] renew themselves in the background until they are dropped.
 //!
-//! Unary calls go through [`quorate_resilience::layers`]: a concurrency limit and a circuit
+//! Unary calls go through [`quorate_resilience`]: a concurrency limit and a circuit
 //! breaker per node, and around them retries, a retry budget and hedging. The [`ClientBuilder`] can
 //! disable each of them.
 //!

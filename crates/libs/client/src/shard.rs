@@ -11,8 +11,8 @@ use crate::{
         reconcile::is_compacted,
         resume::{Disposition, Opened, Resume},
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::shard::v1::{
     DefineRequest, DefineResponse, DeleteRequest, DeleteResponse, DescribeRequest,
     DescribeResponse, JoinRequest, JoinResponse, ListRequest, ListResponse, PinRequest,
@@ -166,7 +166,7 @@ impl ShardWatch {
 impl Resume for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Opened<WatchResponse> {
+    async fn open(self, node: Picked) -> Opened<WatchResponse> {
         let mut stub = ShardServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
         stub.watch(self).await
     }

@@ -29,9 +29,10 @@ use crate::{
         Attempts, Limit, RESPONSE_BYTES_MAX,
         resume::{Disposition, Opened, Resume, Resuming},
     },
-    client::{request_ids::may_retry_with_new_id, stack::Node},
+    client::request_ids::may_retry_with_new_id,
     sql::{row::SqlRow, statement::Sql},
 };
+use quorate_balance::Picked;
 use quorate_proto::{
     Effect, VIEW_WAIT_KEY,
     command::v1::Reason,
@@ -139,12 +140,8 @@ impl Client {
                     continue;
                 }
             };
-            let opening = Execution(request.clone()).start(
-                client,
-                Node::Right(node.clone()),
-                node.address().into(),
-                wait,
-            );
+            let opening =
+                Execution(request.clone()).start(client, node.clone(), node.address().into(), wait);
             let (metadata, error) = match timeout_at(deadline, opening).await {
                 Ok(Ok(result)) => return Ok(result),
                 Ok(Err(status)) => (Box::new(status.metadata().clone()), Error::from(status)),
@@ -217,7 +214,7 @@ impl Execution {
     async fn start(
         mut self,
         client: &Client,
-        node: Node,
+        node: Picked,
         at: Arc<str>,
         view_wait: Duration,
     ) -> Result<SqlResult, Status> {
@@ -242,7 +239,7 @@ impl Execution {
     }
 }
 
-async fn execute(node: Node, request: Request<ExecuteRequest>) -> Opened<ExecuteResponse> {
+async fn execute(node: Picked, request: Request<ExecuteRequest>) -> Opened<ExecuteResponse> {
     let mut stub = SqlServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
     stub.execute(request).await
 }
@@ -252,7 +249,7 @@ impl Resume for Execution {
 
     const ENDS: bool = true;
 
-    async fn open(self, node: Node) -> Opened<ExecuteResponse> {
+    async fn open(self, node: Picked) -> Opened<ExecuteResponse> {
         execute(node, Request::new(self.0)).await
     }
 

@@ -32,7 +32,7 @@ use quorate_proto::kv::v1::{
     TxnResponse, WatchRequest, WatchResponse,
     kv_service_server::{KvService, KvServiceServer},
 };
-use quorate_resilience::retry_budget::{Config, Share};
+use quorate_resilience::retry_budget::Config;
 use quorate_types::Duration;
 
 /// Ten times longer than these tests should ever wait.
@@ -398,8 +398,8 @@ async fn a_node_that_has_too_much_to_do_is_asked_again() {
 
 /// A client with its own retry budget: a share of the calls, and a minimum number per second.
 fn with_budget(node: &Node, limit: Duration, ratio: f64, per_second_min: u32) -> Client {
-    let share = Share { ratio, per_second_min, window: Duration::from_secs(1) };
-    let budget = Config::Share(share).validate().expect("its settings are in range");
+    let share = Config { ratio, per_second_min, window: Duration::from_secs(1) };
+    let budget = share;
     Client::builder()
         .endpoints([node.endpoint()])
         .timeout(limit)

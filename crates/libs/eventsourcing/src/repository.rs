@@ -183,7 +183,7 @@ impl Repository {
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
         let stream = &scope.stream::<A>();
-        let mut pauses = Backoff::new(pauses());
+        let mut pauses = pauses();
         let mut in_doubt = false;
         let mut rng = Rng::new(quorate_runtime::seed());
         let mut last = String::new();
@@ -500,12 +500,12 @@ pub(crate) async fn check_identity(store: &dyn Store, expected: &str) -> Result<
 }
 
 /// The pauses between attempts: long enough that a competing command can end.
-fn pauses() -> backoff::ValidConfig {
+fn pauses() -> Backoff {
     let config = backoff::Config {
         base: Duration::from_millis(2),
         factor: 2.0,
         jitter: 1.0,
         max: Duration::from_millis(200),
     };
-    config.validate().expect("the parameters are valid")
+    Backoff::new(config).expect("the parameters are valid")
 }

@@ -9,7 +9,7 @@ use crate::ConfigError;
 pub use quorate_types::backoff::doubled;
 use quorate_types::{Duration, Instant, Rng};
 
-/// The parameters of the pauses. The defaults are gRPC's.
+/// The parameters of the pauses. The defaults are gRPC's. [`Backoff`] has an example.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
     /// The pause after the first failure, before jitter. Default 1 s.
@@ -36,33 +36,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Validates the parameters.
-    ///
-    /// # Errors
-    /// The first invalid parameter.
-    ///
-    /// ```
-    /// use quorate_resilience::{ConfigError, backoff};
-    ///
-    /// let config = backoff::Config { jitter: 1.5, ..backoff::Config::default() };
-    /// let refused = config.validate().expect_err("the jitter exceeds the pause");
-    /// assert!(matches!(refused, ConfigError::OutOfRange { field: "jitter", .. }));
-    /// ```
-    pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        ConfigError::zero(self.base.is_zero(), "base")?;
-        ConfigError::range((1.0..=10.0).contains(&self.factor), "factor", "1 to 10")?;
-        ConfigError::range((0.0..=1.0).contains(&self.jitter), "jitter", "0 to 1")?;
-        Ok(ValidConfig(Self { max: self.max.max(self.base), ..self }))
-    }
-}
-
-/// A valid [`Config`].
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ValidConfig(Config);
-
-impl Default for ValidConfig {
-    fn default() -> Self {
-        Config::default().validate().expect("the defaults are gRPC's")
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        ConfigError::check(!self.base.is_zero(), "base", "above zero")?;
+        ConfigError::check((1.0..=10.0).contains(&self.factor), "factor", "1 to 10")?;
+        ConfigError::check((0.0..=1.0).contains(&self.jitter), "jitter", "0 to 1")
     }
 }
 
@@ -79,15 +56,18 @@ impl Default for ValidConfig {
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
-    config: ValidConfig,
+    config: Config,
     failures: u32,
 }
 
 impl Backoff {
     /// Starts without failures.
-    #[must_use]
-    pub const fn new(config: ValidConfig) -> Self {
-        Self { config, failures: 0 }
+    ///
+    /// # Errors
+    /// The first invalid field of `config`.
+    pub fn new(config: Config) -> Result<Self, ConfigError> {
+        config.validate()?;
+        Ok(Self { config: Config { max: config.max.max(config.base), ..config }, failures: 0 })
     }
 
     /// Records a failed attempt and returns when to try again.
@@ -104,7 +84,7 @@ impl Backoff {
         self.failures = self.failures.saturating_add(1);
         // 53 bits fit exactly into an f64: uniformly distributed over [-1, 1).
         let unit = (rng.next_u64() >> 11) as f64 / (1_u64 << 52) as f64 - 1.0;
-        let spread = pause * self.config.0.jitter * unit;
+        let spread = pause * self.config.jitter * unit;
         Duration::try_from_secs_f64(pause + spread).unwrap_or(Duration::MAX)
     }
 
@@ -123,7 +103,7 @@ impl Backoff {
     /// The pause after the next failure, before jitter.
     #[must_use]
     pub fn pause(&self) -> Duration {
-        let Config { base, factor, max, .. } = self.config.0;
+        let Config { base, factor, max, .. } = self.config;
         step(base, factor, self.failures, max)
     }
 }
@@ -151,7 +131,7 @@ mod tests {
     #[test]
     fn pauses_grow_by_the_factor_up_to_the_maximum() {
         let config = Config { jitter: 0.0, ..Config::default() };
-        let mut backoff = Backoff::new(config.validate().unwrap());
+        let mut backoff = Backoff::new(config).unwrap();
         let mut rng = Rng::new(1);
         let pauses: Vec<_> = (0..13).map(|_| seconds(&mut backoff, &mut rng)).collect();
         for (power, pause) in pauses.iter().enumerate() {
@@ -194,11 +174,11 @@ mod tests {
             (Config { jitter: -0.1, ..default }, "jitter"),
             (Config { jitter: 1.1, ..default }, "jitter"),
         ] {
-            let refused = config.validate().expect_err(wrong).to_string();
+            let refused = Backoff::new(config).expect_err(wrong).to_string();
             assert!(refused.starts_with(wrong), "{refused}");
         }
-        let short = Config { max: Duration::from_millis(1), ..default }.validate().unwrap();
-        assert_eq!(Backoff::new(short).pause(), Duration::from_secs(1));
+        let short = Config { max: Duration::from_millis(1), ..default };
+        assert_eq!(Backoff::new(short).unwrap().pause(), Duration::from_secs(1));
     }
 
     proptest! {
@@ -217,7 +197,7 @@ mod tests {
                 jitter,
                 max: Duration::from_millis(max_ms),
             };
-            let mut backoff = Backoff::new(config.validate().unwrap());
+            let mut backoff = Backoff::new(config).unwrap();
             let mut rng = Rng::new(seed);
             let mut before = Duration::ZERO;
             for _ in 0..failures {

@@ -1,26 +1,24 @@
-//! Retries: decides whether and when a failed call is repeated.
+//! Retries: repeats a failed call after a pause, within a budget.
 //!
-//! A pure function of the data about the failed attempt. The pauses are exponential with full
-//! jitter (Brooker, "Exponential Backoff And Jitter": uniformly distributed from zero to the
-//! step), so that the callers of a restarted server do not return at once. A pause requested by
-//! the other side, by push-back (gRPC A6) or `RetryInfo`, replaces the step. The first matching
-//! rule applies:
-//!
-//! | the failed attempt | decision |
-//! |---|---|
-//! | may have had an effect, and the call cannot safely be executed twice | give up: `NotRepeatable` |
-//! | the other side requests no retries, or a pause above `pushback_max` | give up: `PushedBack` |
-//! | was the last of `attempts_max` | give up: `Attempts` |
-//! | the next attempt could not end before the deadline | give up: `Deadline` |
-//! | the budget is exhausted | give up: `Budget` |
-//! | any other | retry after the pause |
-//!
-//! Deterministic: this module does not wait or send.
+//! The pauses are exponential with full jitter (Brooker, "Exponential Backoff And Jitter"): each is
+//! uniformly distributed from zero to its step, so that the callers of a restarted server do not
+//! return at once. A pause that the server requests replaces the step (gRPC A6).
 
-use crate::{ConfigError, backoff, deadline::Deadline};
-use quorate_types::{Duration, Instant, Rng};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-/// How often and when calls are repeated.
+use tokio::time::sleep;
+
+use crate::{
+    ConfigError, LogOnce, backoff,
+    retry_budget::{self, RetryBudget},
+};
+use quorate_runtime::Clock;
+use quorate_types::{Duration, Rng};
+
+/// How often and when a call is repeated. [`Retry`] has an example.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
     /// The maximum number of attempts, including the first; at least 1. Default 4.
@@ -29,15 +27,8 @@ pub struct Config {
     pub base: Duration,
     /// The factor of the maximum pause for each further attempt; 1 to 10. Default 2.
     pub factor: f64,
-    /// The upper limit of the maximum pause, unless the other side requests more; at least `base`.
-    /// Default 2 s.
+    /// The longest pause; `base` to 24 h. Default 2 s.
     pub max: Duration,
-    /// The maximum pause that the other side can request; if it requests more, the call fails.
-    /// Default 10 s.
-    pub pushback_max: Duration,
-    /// The minimum duration of an attempt: none is started with less time left until the deadline.
-    /// Default 1 ms.
-    pub attempt_min: Duration,
 }
 
 impl Default for Config {
@@ -47,317 +38,202 @@ impl Default for Config {
             base: Duration::from_millis(50),
             factor: 2.0,
             max: Duration::from_secs(2),
-            pushback_max: Duration::from_secs(10),
-            attempt_min: Duration::from_millis(1),
         }
     }
 }
 
 impl Config {
-    /// Validates the parameters.
+    /// Checks the fields, as [`Retry::new`] does.
     ///
     /// # Errors
-    /// The first invalid parameter.
-    pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        ConfigError::zero(self.attempts_max == 0, "attempts_max")?;
-        let pauses = Duration::from_micros(1)..=Duration::from_hours(1);
-        ConfigError::range(pauses.contains(&self.base), "base", "1 µs to 1 h")?;
-        ConfigError::range((1.0..=10.0).contains(&self.factor), "factor", "1 to 10")?;
-        ConfigError::range(self.max >= self.base, "max", "the base or more")?;
-        Ok(ValidConfig(self))
-    }
-}
-
-/// A valid [`Config`].
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ValidConfig(Config);
-
-impl Default for ValidConfig {
-    fn default() -> Self {
-        Config::default().validate().expect("the defaults work")
-    }
-}
-
-/// What the other side requests about further attempts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Pushback {
-    /// Nothing.
-    #[default]
-    None,
-    /// To retry after this time at the earliest.
-    After(Duration),
-    /// Not to retry.
-    Never,
-}
-
-/// A failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failed {
-    /// The number of attempts so far, including this one.
-    pub attempts: u32,
-    /// Whether repeating the call is safe: the attempt certainly had no effect, or the call can
-    /// safely be executed twice.
-    pub may_repeat: bool,
-    /// What the other side requests.
-    pub pushback: Pushback,
-    /// The deadline of the call.
-    pub deadline: Deadline,
-}
-
-/// The decision about a failed call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// Repeat it at this time.
-    After(Instant),
-    /// Do not repeat it.
-    GiveUp(GiveUpCause),
-}
-
-/// Why a call is not repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GiveUpCause {
-    /// It may have had an effect, and cannot safely be executed twice.
-    NotRepeatable,
-    /// The other side requested no retries, or too long a pause.
-    PushedBack,
-    /// The maximum number of attempts was reached.
-    Attempts,
-    /// The next attempt could not end before the deadline.
-    Deadline,
-    /// The budget is exhausted.
-    Budget,
-}
-
-impl ValidConfig {
-    /// Decides according to the table in this module's documentation. `withdraw` takes a retry out
-    /// of a budget, and is only called if no other rule prevents the retry.
-    ///
-    /// ```
-    /// use quorate_resilience::{
-    ///     deadline::Deadline,
-    ///     retry::{Pushback, Decision, Failed, ValidConfig, GiveUpCause},
-    ///     Duration,
-    ///     Instant,
-    ///     Rng,
-    /// };
-    ///
-    /// let config = ValidConfig::default();
-    /// let mut rng = Rng::new(7);
-    /// let now = Instant::ZERO;
-    /// let failed = Failed {
-    ///     attempts: 1,
-    ///     may_repeat: true,
-    ///     pushback: Pushback::After(Duration::from_millis(300)),
-    ///     deadline: Deadline::after(now, Duration::from_secs(1)),
-    /// };
-    /// let Decision::After(at) = config.decide(&failed, now, &mut rng, || true) else { panic!() };
-    /// assert!(at >= now.after(Duration::from_millis(300)));
-    /// let late = now.after(Duration::from_millis(900));
-    /// let decision = config.decide(&failed, late, &mut rng, || true);
-    /// assert_eq!(decision, Decision::GiveUp(GiveUpCause::Deadline));
-    /// ```
-    pub fn decide(
-        &self,
-        failed: &Failed,
-        now: Instant,
-        rng: &mut Rng,
-        withdraw: impl FnOnce() -> bool,
-    ) -> Decision {
-        let config = &self.0;
-        if !failed.may_repeat {
-            return Decision::GiveUp(GiveUpCause::NotRepeatable);
-        }
-        let pause = match failed.pushback {
-            Pushback::Never => return Decision::GiveUp(GiveUpCause::PushedBack),
-            Pushback::After(span) if span > config.pushback_max => {
-                return Decision::GiveUp(GiveUpCause::PushedBack);
-            }
-            // Clients that got the same request should not return at once either.
-            Pushback::After(span) => span.saturating_add(rng.between(Duration::ZERO, config.base)),
-            Pushback::None => self.pause(failed.attempts, rng),
-        };
-        if failed.attempts >= config.attempts_max {
-            return Decision::GiveUp(GiveUpCause::Attempts);
-        }
-        let at = now.after(pause);
-        if failed.deadline.has_passed(at.after(config.attempt_min)) {
-            return Decision::GiveUp(GiveUpCause::Deadline);
-        }
-        if !withdraw() {
-            return Decision::GiveUp(GiveUpCause::Budget);
-        }
-        Decision::After(at)
-    }
-
-    /// A random pause after this many failed attempts, if the other side requests none: uniformly
-    /// distributed from zero to [`ValidConfig::step`].
-    pub fn pause(&self, attempts: u32, rng: &mut Rng) -> Duration {
-        rng.between(Duration::ZERO, self.step(attempts))
+    /// The first invalid field.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let check = ConfigError::check;
+        check(self.attempts_max > 0, "attempts_max", "at least 1")?;
+        let bases = Duration::from_micros(1)..=Duration::from_hours(1);
+        check(bases.contains(&self.base), "base", "1 µs to 1 h")?;
+        check((1.0..=10.0).contains(&self.factor), "factor", "1 to 10")?;
+        check((self.base..=Duration::from_hours(24)).contains(&self.max), "max", "base to 24 h")
     }
 
     /// The maximum pause after this many failed attempts.
     #[must_use]
     pub fn step(&self, attempts: u32) -> Duration {
-        let Config { base, factor, max, .. } = self.0;
-        backoff::step(base, factor, attempts.saturating_sub(1), max)
+        backoff::step(self.base, self.factor, attempts.saturating_sub(1), self.max)
     }
 
-    /// The parameters.
-    #[must_use]
-    pub const fn config(&self) -> &Config {
-        &self.0
-    }
-
-    /// The maximum number of attempts of a call.
-    #[must_use]
-    pub const fn attempts_max(&self) -> u32 {
-        self.0.attempts_max
+    /// A random pause after this many failed attempts, from zero to the [`step`](Self::step).
+    pub fn pause(&self, attempts: u32, rng: &mut Rng) -> Duration {
+        rng.between(Duration::ZERO, self.step(attempts))
     }
 }
 
-/// The pauses of a call that is repeated until its deadline, however many attempts that takes.
+/// Repeats the calls to one service. Cheap to clone; clones share their budget.
+///
+/// A call that failed may have taken effect. Repeat only calls that can safely run twice.
+///
+/// ```
+/// use quorate_resilience::{Retry, retry::Config};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let retry = Retry::new(Config { attempts_max: 3, ..Config::default() }, Some(Default::default()))?;
+/// let mut statuses = [503, 503, 200].into_iter();
+/// let request = || std::future::ready(statuses.next());
+/// assert_eq!(retry.call(|status| *status == Some(503), request).await, Some(200));
+/// assert_eq!(retry.retries(), 2);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Retry(Arc<Shared>);
+
 #[derive(Debug)]
-pub struct Pauses {
-    config: ValidConfig,
-    failures: u32,
-    rng: Rng,
+struct Shared {
+    config: Config,
+    budget: Option<RetryBudget>,
+    clock: Clock,
+    retries: AtomicU64,
+    exhausted: LogOnce,
 }
 
-impl Pauses {
-    /// Starts without failures.
+impl Default for Retry {
+    /// The default pauses, and the default budget.
+    fn default() -> Self {
+        Self::new(Config::default(), Some(Default::default())).expect("the defaults are valid")
+    }
+}
+
+impl Retry {
+    /// Without a `budget`, retries multiply the load of a service that is down.
+    ///
+    /// # Errors
+    /// The first invalid field.
+    pub fn new(config: Config, budget: Option<retry_budget::Config>) -> Result<Self, ConfigError> {
+        config.validate()?;
+        Ok(Self(Arc::new(Shared {
+            config,
+            budget: budget.map(RetryBudget::new).transpose()?,
+            clock: Clock::start(),
+            retries: AtomicU64::new(0),
+            exhausted: LogOnce::default(),
+        })))
+    }
+
+    /// Runs `attempt` until its output is no failure, the attempts are used up, or the budget is
+    /// exhausted. Returns the last output. Put a [`timeout`](crate::timeout) around it to limit the
+    /// whole call, or into `attempt` to limit each one.
+    pub async fn call<F: IntoFuture>(
+        &self,
+        mut is_failure: impl FnMut(&F::Output) -> bool,
+        mut attempt: impl FnMut() -> F,
+    ) -> F::Output {
+        self.record_call();
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let pause = match attempt().await {
+                output if !is_failure(&output) => return output,
+                output => match self.next_pause(attempts, None, Duration::MAX) {
+                    Some(pause) => pause,
+                    None => return output,
+                },
+            };
+            sleep(pause).await;
+        }
+    }
+
+    /// For your own loop: records the start of a call, which adds to the budget.
+    pub fn record_call(&self) {
+        if let Some(budget) = &self.0.budget {
+            budget.called(self.0.clock.now());
+        }
+    }
+
+    /// For your own loop: takes a retry out of the budget, and returns the pause before it.
+    ///
+    /// Returns `None` after the last attempt, if the server has `requested` more than the longest
+    /// pause, if the pause would use up the time that is `left`, or if the budget is exhausted.
     #[must_use]
-    pub const fn new(config: ValidConfig, rng: Rng) -> Self {
-        Self { config, failures: 0, rng }
+    pub fn next_pause(
+        &self,
+        attempts: u32,
+        requested: Option<Duration>,
+        left: Duration,
+    ) -> Option<Duration> {
+        let Shared { config, budget, clock, retries, exhausted } = &*self.0;
+        let mut rng = Rng::new(quorate_runtime::seed());
+        let pause = match requested {
+            Some(requested) if requested > config.max => return None,
+            // Clients that got the same request should not return at once either.
+            Some(requested) => requested + config.pause(1, &mut rng),
+            None => config.pause(attempts, &mut rng),
+        };
+        if attempts >= config.attempts_max || pause >= left {
+            return None;
+        }
+        let now = clock.now();
+        if budget.as_ref().is_some_and(|budget| !budget.withdraw(now)) {
+            if exhausted.started(now) {
+                tracing::warn!("too many calls fail, retry budget exhausted");
+            }
+            return None;
+        }
+        retries.fetch_add(1, Relaxed);
+        Some(pause)
     }
 
-    /// Records a failed attempt and returns the pause before the next one: at least what the other
-    /// side `asked` for and up to half as much again, but at most [`Config::max`].
-    pub fn next_pause(&mut self, pushback: Option<Duration>) -> Duration {
-        self.failures = self.failures.saturating_add(1);
-        let pause = self.config.pause(self.failures, &mut self.rng);
-        let Some(pushback) = pushback else { return pause };
-        let longest = self.config.0.max;
-        let pushback = pushback.min(longest);
-        // Clients that got the same request to wait should not return at the same time.
-        let spread = self.rng.between(Duration::ZERO, pushback / 2);
-        pushback.saturating_add(spread).min(longest).max(pause)
-    }
-
-    /// The pause while the retry budget is exhausted.
-    pub fn longest(&mut self) -> Duration {
-        let longest = self.config.0.max;
-        self.rng.between(longest / 2, longest)
+    /// The number of retries since it was created.
+    #[must_use]
+    pub fn retries(&self) -> u64 {
+        self.0.retries.load(Relaxed)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+
     use proptest::prelude::*;
 
     use super::*;
     use quorate_types::Rng;
 
-    const fn millis(count: u64) -> Duration {
-        Duration::from_millis(count)
+    const MS: Duration = Duration::from_millis(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn attempts_are_bounded_and_the_last_output_is_returned() {
+        let retry = Retry::default();
+        let mut outputs = 1..;
+        assert_eq!(retry.call(|_| true, || ready(outputs.next())).await, Some(4));
+        assert_eq!(retry.call(|_| false, || ready(outputs.next())).await, Some(5));
+        assert_eq!(retry.retries(), 3);
     }
 
-    fn at(count: u64) -> Instant {
-        Instant::ZERO.after(millis(count))
-    }
-
-    const FAILED: Failed = Failed {
-        attempts: 1,
-        may_repeat: true,
-        pushback: Pushback::None,
-        deadline: Deadline::NEVER,
-    };
-
-    fn decide(failed: Failed) -> Decision {
-        ValidConfig::default().decide(&failed, at(1_000), &mut Rng::new(3), || true)
-    }
-
-    #[test]
-    fn pauses_grow_up_to_their_bound_and_obey_the_answer() {
-        let longest = millis(250);
-        let config = Config { base: millis(10), max: longest, ..Config::default() };
-        let config = config.validate().unwrap();
-        let mut pauses = Pauses::new(config, Rng::new(1));
-        let all: Vec<_> = (0..200).map(|_| pauses.next_pause(None)).collect();
-        for (bound, pause) in [10, 20, 40, 80, 160].into_iter().zip(&all) {
-            assert!(*pause < millis(bound), "{all:?}");
+    #[tokio::test(start_paused = true)]
+    async fn a_budget_ends_a_storm_of_retries() {
+        let budget = retry_budget::Config { per_second_min: 0, ..Default::default() };
+        let retry = Retry::new(Config::default(), Some(budget)).unwrap();
+        for _ in 0..100 {
+            retry.call(|()| true, || ready(())).await;
         }
-        assert!(all.iter().all(|pause| *pause < longest), "{all:?}");
-        assert!(all.iter().any(|pause| *pause > longest / 2), "{all:?}");
-        let pushback = millis(100);
-        let first = |seed| Pauses::new(config, Rng::new(seed)).next_pause(Some(pushback));
-        let spread: Vec<_> = (0..50).map(first).collect();
-        assert!(
-            spread.iter().all(|pause| (pushback..=pushback * 3 / 2).contains(pause)),
-            "{spread:?}"
-        );
-        assert!(spread.iter().any(|pause| *pause > pushback * 5 / 4), "{spread:?}");
-        assert_eq!(pauses.next_pause(Some(Duration::from_secs(9))), longest);
+        assert_eq!(retry.retries(), 20);
     }
 
     #[test]
-    fn a_call_that_may_be_repeated_is_sent_again_within_the_step() {
-        for (attempts, step) in [(1, 50), (2, 100), (3, 200)] {
-            let Decision::After(then) = decide(Failed { attempts, ..FAILED }) else {
-                panic!("attempt {attempts} was given up");
-            };
-            assert!(then >= at(1_000) && then < at(1_000 + step), "{then:?}");
-        }
-    }
-
-    #[test]
-    fn a_call_that_does_harm_twice_is_given_up() {
-        let decision = decide(Failed { may_repeat: false, ..FAILED });
-        assert_eq!(decision, Decision::GiveUp(GiveUpCause::NotRepeatable));
-    }
-
-    #[test]
-    fn attempts_are_bounded() {
-        assert_eq!(
-            decide(Failed { attempts: 4, ..FAILED }),
-            Decision::GiveUp(GiveUpCause::Attempts)
-        );
-    }
-
-    #[test]
-    fn the_other_side_says_when_and_whether() {
-        let pushback = |pushback| decide(Failed { pushback, attempts: 3, ..FAILED });
-        let Decision::After(then) = pushback(Pushback::After(millis(700))) else {
-            panic!("given up")
-        };
-        assert!(then >= at(1_700) && then < at(1_750), "the base is the spread: {then:?}");
-        assert_eq!(pushback(Pushback::Never), Decision::GiveUp(GiveUpCause::PushedBack));
-        assert_eq!(
-            pushback(Pushback::After(millis(10_001))),
-            Decision::GiveUp(GiveUpCause::PushedBack)
-        );
-    }
-
-    #[test]
-    fn no_attempt_is_begun_that_cannot_end_in_time() {
-        let before = |deadline| decide(Failed { deadline: Deadline::at(at(deadline)), ..FAILED });
-        assert_eq!(before(1_001), Decision::GiveUp(GiveUpCause::Deadline));
-        assert_eq!(before(900), Decision::GiveUp(GiveUpCause::Deadline));
-        assert!(matches!(before(1_051), Decision::After(_)));
-    }
-
-    #[test]
-    fn the_budget_is_asked_last_and_has_the_last_word() {
-        let (config, mut rng) = (ValidConfig::default(), Rng::new(3));
-        let decision = config.decide(&FAILED, at(0), &mut rng, || false);
-        assert_eq!(decision, Decision::GiveUp(GiveUpCause::Budget));
-        let over = Failed { deadline: Deadline::at(at(0)), ..FAILED };
-        let decision = config.decide(&over, at(0), &mut rng, || panic!("it is not asked"));
-        assert_eq!(decision, Decision::GiveUp(GiveUpCause::Deadline));
+    fn a_requested_pause_is_obeyed_unless_it_is_too_long() {
+        let retry = Retry::default();
+        let pause = retry.next_pause(3, Some(700 * MS), Duration::MAX).unwrap();
+        assert!((700 * MS..750 * MS).contains(&pause), "{pause:?}");
+        assert_eq!(retry.next_pause(1, Some(2_001 * MS), Duration::MAX), None);
+        assert_eq!(retry.next_pause(1, Some(700 * MS), 700 * MS), None, "no time would be left");
+        assert_eq!(retry.retries(), 1);
     }
 
     #[test]
     fn jitter_is_full() {
-        let (config, mut rng) = (ValidConfig::default(), Rng::new(9));
+        let config = Config::default();
+        let mut rng = Rng::new(9);
         let pauses: Vec<_> = (0..1_000).map(|_| config.pause(1, &mut rng).as_micros()).collect();
         assert!(pauses.iter().any(|pause| *pause < 2_500), "nothing near zero");
         assert!(pauses.iter().any(|pause| *pause > 47_500), "nothing near the step");
@@ -366,87 +242,33 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused() {
+    fn invalid_settings_are_refused() {
         let default = Config::default();
-        for (config, wrong) in [
+        for (config, field) in [
             (Config { attempts_max: 0, ..default }, "attempts_max"),
             (Config { base: Duration::ZERO, ..default }, "base"),
             (Config { factor: 0.5, ..default }, "factor"),
             (Config { factor: f64::NAN, ..default }, "factor"),
-            (Config { max: millis(49), ..default }, "max"),
+            (Config { max: 49 * MS, ..default }, "max"),
+            (Config { max: Duration::MAX, ..default }, "max"),
         ] {
-            let refused = config.validate().expect_err(wrong).to_string();
-            assert!(refused.starts_with(wrong), "{refused}");
+            assert_eq!(Retry::new(config, None).expect_err(field).field, field);
         }
-    }
-
-    fn pushback() -> impl Strategy<Value = Pushback> {
-        prop_oneof![
-            Just(Pushback::None),
-            Just(Pushback::Never),
-            (0_u64..20_000).prop_map(|span| Pushback::After(millis(span))),
-        ]
     }
 
     proptest! {
         #[test]
-        fn a_retry_keeps_every_rule_at_once(
-            attempts in 1_u32..10,
-            may_repeat: bool,
-            pushback in pushback(),
-            left in proptest::option::of(0_u64..30_000),
-            budget: bool,
-            seed: u64,
-        ) {
-            let config = Config::default();
-            let now = at(5_000);
-            let deadline = left.map_or(Deadline::NEVER, |left| Deadline::after(now, millis(left)));
-            let failed = Failed { attempts, may_repeat, pushback, deadline };
-            let valid = config.validate().expect("it works");
-            let mut withdrawn = false;
-            let decision = valid.decide(&failed, now, &mut Rng::new(seed), || {
-                withdrawn = true;
-                budget
-            });
-            match decision {
-                Decision::After(then) => {
-                    prop_assert!(may_repeat && budget && attempts < config.attempts_max);
-                    prop_assert!(withdrawn && pushback != Pushback::Never);
-                    prop_assert!(!deadline.has_passed(then.after(config.attempt_min)));
-                    let pause = then.since(now);
-                    match pushback {
-                        Pushback::After(span) => {
-                            prop_assert!(span <= config.pushback_max);
-                            prop_assert!(pause >= span && pause <= span + config.base);
-                        }
-                        _ => prop_assert!(pause <= valid.step(attempts)),
-                    }
-                }
-                Decision::GiveUp(why) => {
-                    prop_assert_eq!(withdrawn, why == GiveUpCause::Budget, "nothing is taken in vain");
-                    let may_come_back = match pushback {
-                        Pushback::None => true,
-                        Pushback::Never => false,
-                        Pushback::After(span) => span <= config.pushback_max,
-                    };
-                    let allowed = may_repeat && budget && attempts < config.attempts_max;
-                    prop_assert!(!(allowed && may_come_back && left.is_none()), "{:?}", why);
-                }
-            }
-        }
-
-        #[test]
         fn steps_grow_up_to_the_maximum(
-            base in 1_u64..1_000,
+            base in 1_u32..1_000,
             factor in 1.0_f64..=10.0,
-            more in 0_u64..100_000,
+            more in 0_u32..100_000,
             attempts in 1_u32..200,
         ) {
-            let max = millis(base + more);
-            let config = Config { base: millis(base), factor, max, ..Config::default() };
-            let config = config.validate().expect("it works");
-            let (step, next) = (config.step(attempts), config.step(attempts + 1));
-            prop_assert!(millis(base) <= step && step <= next && next <= max);
+            let max = (base + more) * MS;
+            let config = Config { base: base * MS, factor, max, ..Config::default() };
+            let step = config.step(attempts);
+            let next = config.step(attempts + 1);
+            prop_assert!(base * MS <= step && step <= next && next <= max);
         }
     }
 }

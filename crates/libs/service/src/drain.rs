@@ -27,7 +27,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a failed report of the health is repeated.
 const REPORT_AGAIN: Duration = Duration::from_secs(1);
 
-/// Why a server could not be registered or drained.
+/// Why a server could not be registered or drained. [`Server`](crate::Server) has an example.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -46,7 +46,7 @@ pub enum Error {
     Task(String),
 }
 
-/// The result of a drain.
+/// The result of a drain. [`Server`](crate::Server) has an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Drained {

@@ -5,8 +5,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use tonic::Status;
-
 use quorate_health::{Health, Options, Outcome, Reporter, Thresholds};
 
 /// The name of the check.
@@ -36,8 +34,8 @@ impl Faults {
         Self(Mutex::new(Reported { reporter, panics: 0, has_failed: false }))
     }
 
-    /// Records a panic in a call, and returns the call's status.
-    pub(crate) fn panicked(&self) -> Status {
+    /// Records a panic in a call.
+    pub(crate) fn record_panic(&self) {
         tracing::error!("call panicked");
         let Reported { reporter, panics, has_failed } =
             &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,7 +43,11 @@ impl Faults {
         if !*has_failed {
             reporter.report(Outcome::degraded(format!("calls that panicked: {panics}")));
         }
-        Status::internal("the server panicked while it handled the call; see its log")
+    }
+
+    /// The number of calls that have panicked.
+    pub(crate) fn panics(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).panics
     }
 
     /// Makes the check fail permanently.

@@ -1,29 +1,28 @@
 //! The server's side: the layer, and its settings.
 
-use std::{fmt, sync::Arc, time::Duration};
-
-use bytes::Bytes;
-use http::{Request, Response};
-use tonic::{Status, body::Body};
-use tower::{Layer, Service, ServiceExt as _, util::BoxCloneService};
-
-use crate::{Drained, Error, ServerService, drain::Lifecycle};
-use quorate_client::RegistrationRequest;
-use quorate_health::Health;
-use quorate_resilience::{
-    concurrency_limit, deadline,
-    layers::{
-        BoxError, ConcurrencyLimitHandle, GrpcConcurrencyLimitLayer, GrpcLoadShedLayer,
-        GrpcServerDeadlineLayer, LoadShedHandle,
-    },
-    load_shed,
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
-/// The layer of a tonic server. Cheap to clone. [`ServerLayerBuilder`] lists the defaults.
+use crate::{ByPath, Drained, Error, drain::Lifecycle};
+use quorate_client::RegistrationRequest;
+use quorate_health::Health;
+use quorate_resilience::{ConfigError, Limiter, limiter};
+
+/// The layer of a tonic server or an axum router. Cheap to clone. [`ServerLayerBuilder`] lists the
+/// defaults.
 ///
-/// It enforces the deadlines of callers, rejects calls under overload, answers a panic with
-/// INTERNAL, and [drains](Self::drain) the server. Health checks bypass its limits, and open streams
-/// do not count against them.
+/// It limits the concurrent calls, enforces their deadlines, catches their panics, and
+/// [drains](Self::drain) the server. It answers in the protocol of the request:
+///
+/// | | gRPC | HTTP |
+/// |---|---|---|
+/// | the limit refuses the call | RESOURCE_EXHAUSTED | 429 |
+/// | its deadline expires | DEADLINE_EXCEEDED | 504 |
+/// | a drain ends it | UNAVAILABLE | 503 |
+/// | its handler panics | INTERNAL | 500 |
 ///
 /// It adds the check `grpc_server` to the [`Health`]: degraded after a panic, and failing if the
 /// server has stopped or has lost a registration permanently.
@@ -35,7 +34,7 @@ use quorate_resilience::{
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let health = Health::new();
-/// let layer = ServerLayer::new(&health);
+/// let layer = ServerLayer::new("prices", &health);
 /// let server = tonic::transport::Server::builder().layer(layer.clone()).add_service(health.grpc());
 /// let serving = tokio::spawn(server.serve_with_shutdown("127.0.0.1:7500".parse()?, layer.closing()));
 ///
@@ -46,18 +45,22 @@ use quorate_resilience::{
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct ServerLayer {
-    deadline: GrpcServerDeadlineLayer,
-    shed: GrpcLoadShedLayer,
-    limit: GrpcConcurrencyLimitLayer,
+pub struct ServerLayer(pub(crate) Arc<Shared>);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) settings: ServerLayerBuilder,
+    pub(crate) limiter: Limiter,
     pub(crate) lifecycle: Arc<Lifecycle>,
+    /// The number of calls that were ended at their deadline.
+    pub(crate) expired: AtomicU64,
 }
 
 impl ServerLayer {
-    /// The layer with the defaults.
+    /// The layer with the defaults. Its errors and metrics name `service`.
     #[must_use]
-    pub fn new(health: &Health) -> Self {
-        Self::builder().build(health)
+    pub fn new(service: &str, health: &Health) -> Self {
+        Self::builder().build(service, health).expect("the defaults are valid")
     }
 
     /// A builder with the defaults.
@@ -72,7 +75,7 @@ impl ServerLayer {
     /// # Errors
     /// As [`RegistrationRequest::register`], or if the server is draining.
     pub async fn register(&self, request: RegistrationRequest) -> Result<(), Error> {
-        self.lifecycle.register(request).await
+        self.0.lifecycle.register(request).await
     }
 
     /// Takes the server out of service without failing a call:
@@ -87,91 +90,55 @@ impl ServerLayer {
     /// # Errors
     /// If a registration could not be removed. All other steps were done.
     pub async fn drain(&self) -> Result<Drained, Error> {
-        self.lifecycle.drain().await
+        self.0.lifecycle.drain().await
     }
 
     /// Resolves when a drain wants the server to stop accepting calls: the signal for tonic's
     /// `serve_with_shutdown`.
     pub fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.lifecycle.closing.clone().cancelled_owned()
+        self.0.lifecycle.closing.clone().cancelled_owned()
     }
 
-    /// The state of the concurrency limit.
+    /// The name of its service.
     #[must_use]
-    pub fn concurrency_limit(&self) -> ConcurrencyLimitHandle {
-        self.limit.handle()
+    pub fn service(&self) -> &str {
+        self.0.limiter.service()
     }
 
-    /// The state of load shedding.
+    /// The concurrency limit.
     #[must_use]
-    pub fn load_shed(&self) -> LoadShedHandle {
-        self.shed.handle()
+    pub fn concurrency_limit(&self) -> &Limiter {
+        &self.0.limiter
     }
 }
-
-impl<S, B> Layer<S> for ServerLayer
-where
-    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + 'static,
-    S::Error: Into<BoxError>,
-    S::Future: Send,
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
-    type Service = ServerService;
-
-    fn layer(&self, inner: S) -> ServerService {
-        let inner = inner
-            .map_response(|response: Response<B>| {
-                let mut response = response.map(Body::new);
-                // A handler's quota is per caller, so it must not lower the limit of all.
-                if quorate_resilience::layers::code_of(&response)
-                    == Some(tonic::Code::ResourceExhausted)
-                {
-                    response.extensions_mut().insert(quorate_resilience::layers::RefusedHere);
-                }
-                response
-            })
-            .map_err(|error: S::Error| Status::from_error(error.into()));
-        let Self { deadline, shed, limit, lifecycle } = self;
-        let stack = (deadline, shed, limit).layer(inner);
-        ServerService::new(BoxCloneService::new(stack), Arc::clone(lifecycle))
-    }
-}
-
-type Classes = Arc<dyn Fn(&Request<Body>) -> u8 + Send + Sync>;
 
 /// Builds a [`ServerLayer`].
+///
+/// ```
+/// use quorate_service::{ServerLayer, health::Health, resilience::limiter};
+///
+/// let layer = ServerLayer::builder()
+///     .concurrency_limit(limiter::Config::new(200))
+///     .exempt(|path| path.ends_with("/Upload"))
+///     .build("prices", &Health::new())?;
+/// # Ok::<(), quorate_service::resilience::ConfigError>(())
+/// ```
 #[derive(Clone)]
 #[must_use]
 pub struct ServerLayerBuilder {
-    deadline: deadline::ValidConfig,
-    shed: load_shed::ValidConfig,
-    limit: concurrency_limit::ValidConfig,
-    classes: Classes,
+    pub(crate) deadline: Option<Duration>,
+    pub(crate) exempt: ByPath,
+    limit: limiter::Config,
     drain_delay: Duration,
     drain_timeout: Duration,
 }
 
 impl Default for ServerLayerBuilder {
     fn default() -> Self {
-        let millis = Duration::from_millis;
-        // The layer does not know the service, so it reacts only to an overload that is beyond doubt.
-        let target = millis(50);
-        let interval = millis(250);
-        let shed = load_shed::Config { target, interval, classes: 1, never_shed: 0 };
-        let limit = concurrency_limit::Config {
-            initial: 1_000,
-            min: 100,
-            max: 1_000,
-            queue_max: 1_000,
-            queue_wait_max: millis(500),
-            ..Default::default()
-        };
         Self {
-            deadline: deadline::ValidConfig::default(),
-            shed: shed.validate().expect("the defaults are valid"),
-            limit: limit.validate().expect("the defaults are valid"),
-            classes: Arc::new(|_| 0),
+            deadline: None,
+            exempt: Arc::new(|_| false),
+            limit: limiter::Config::new(1_024),
             drain_delay: Duration::from_secs(1),
             drain_timeout: Duration::from_secs(10),
         }
@@ -179,33 +146,25 @@ impl Default for ServerLayerBuilder {
 }
 
 impl ServerLayerBuilder {
-    /// Sets a default or a maximum for deadlines, which end streams too. Default: only the caller's.
-    pub const fn deadline(mut self, config: deadline::ValidConfig) -> Self {
-        self.deadline = config;
+    /// Gives every call a deadline of at most this, which ends streams too. Default: only the
+    /// caller's.
+    pub const fn deadline(mut self, limit: Duration) -> Self {
+        self.deadline = Some(limit);
         self
     }
 
-    /// Limits the calls whose response has not begun. Default: between 100 and 1,000, following the
-    /// latency, and a queue of 1,000 for at most 500 ms.
-    pub const fn concurrency_limit(mut self, config: concurrency_limit::ValidConfig) -> Self {
+    /// Limits the calls whose response has not begun. Default: 1,024, and as many in a queue for at
+    /// most 1 s.
+    pub const fn concurrency_limit(mut self, config: limiter::Config) -> Self {
         self.limit = config;
         self
     }
 
-    /// Sets when calls are shed. Default: if all have waited over 50 ms for a permit or a thread
-    /// during 250 ms; one class.
-    pub const fn load_shed(mut self, config: load_shed::ValidConfig) -> Self {
-        self.shed = config;
-        self
-    }
-
-    /// Assigns a class to each call: 0 gets a permit first and is shed last. Set the number of
-    /// classes with [`load_shed`](Self::load_shed). Default: all are equal.
-    pub fn by_class(
-        mut self,
-        class: impl Fn(&Request<Body>) -> u8 + Send + Sync + 'static,
-    ) -> Self {
-        self.classes = Arc::new(class);
+    /// Names the methods or pages that need no permit, by their path: long polls and long uploads,
+    /// for example. gRPC's health service, `/livez`, `/readyz`, `/startupz` and `/healthz` never
+    /// need one.
+    pub fn exempt(mut self, by_path: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        self.exempt = Arc::new(by_path);
         self
     }
 
@@ -224,19 +183,16 @@ impl ServerLayerBuilder {
     }
 
     /// The layer, which adds its check to `health` and drains it.
-    #[must_use]
-    pub fn build(self, health: &Health) -> ServerLayer {
-        let [for_shed, for_limit] = [Arc::clone(&self.classes), self.classes];
-        let shed = GrpcLoadShedLayer::new(self.shed).by_class(move |request| for_shed(request));
-        let queue = shed.handle();
-        let observer = move |class, delay| queue.observe(class, delay);
-        let limit = GrpcConcurrencyLimitLayer::with_delay_observer(self.limit, observer);
-        ServerLayer {
-            deadline: GrpcServerDeadlineLayer::new(self.deadline),
-            shed,
-            limit: limit.by_class(move |request| for_limit(request)),
+    ///
+    /// # Errors
+    /// If the limit is out of range.
+    pub fn build(self, service: &str, health: &Health) -> Result<ServerLayer, ConfigError> {
+        Ok(ServerLayer(Arc::new(Shared {
+            limiter: Limiter::new(service, self.limit)?,
             lifecycle: Arc::new(Lifecycle::new(health, self.drain_delay, self.drain_timeout)),
-        }
+            expired: AtomicU64::new(0),
+            settings: self,
+        })))
     }
 }
 

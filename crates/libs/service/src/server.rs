@@ -25,11 +25,23 @@ use tonic::{
     },
 };
 
-use crate::{Drained, Error, ServerLayer, faults::FailOnDrop};
+use crate::{Drained, Error, Metrics, ServerLayer, faults::FailOnDrop};
 use quorate_client::Client;
 
 /// A running gRPC server with a [`ServerLayer`] and `grpc.health.v1`. Dropping it without a
 /// [drain](Self::drain) closes its connections at once.
+///
+/// ```no_run
+/// use quorate_service::{Routes, Server, ServerLayer, health::Health};
+///
+/// # async fn example(routes: Routes) -> Result<(), Box<dyn std::error::Error>> {
+/// let listener = tokio::net::TcpListener::bind("127.0.0.1:7500").await?;
+/// let server = Server::start(listener, ServerLayer::new("prices", &Health::new()), routes)?;
+/// let drained = server.drain_on_signal().await?;
+/// println!("{} calls were ended early", drained.ended);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 #[must_use = "the server stops when it is dropped"]
 pub struct Server {
@@ -59,7 +71,7 @@ impl Server {
         routes: Routes,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        let lifecycle = &layer.lifecycle;
+        let lifecycle = &layer.0.lifecycle;
         let health = Routes::new(lifecycle.health.grpc()).into_axum_router();
         let routes = Routes::from(health.fallback_service(routes.prepare()));
         let aborted = lifecycle.aborted.child_token();
@@ -93,6 +105,11 @@ impl Server {
     #[must_use]
     pub const fn layer(&self) -> &ServerLayer {
         &self.layer
+    }
+
+    /// As [`ServerLayer::metrics`].
+    pub fn metrics(&self) -> Metrics {
+        self.layer.metrics()
     }
 
     /// Registers its address as an instance of `service`; see [`ServerLayer::register`].

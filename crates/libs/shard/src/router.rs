@@ -12,13 +12,13 @@ use std::{
 use http::{Request, Response, request::Parts};
 use quorate_balance::{
     Balancer, BalancerBuilder, BoxFuture, Endpoint, HashKey, NotSent, Picked, Resolver, RoundRobin,
+    outlier,
 };
 use quorate_client::{Client, ShardUpdate};
 use quorate_proto::shard::v1::{Member, shard::Load, shard_event::Change};
 use quorate_resilience::{
-    backoff,
-    layers::{Due, Repeatable, Replay},
-    outlier,
+    Deadline, backoff,
+    grpc::{Repeatable, Replay, set_timeout},
 };
 use quorate_types::Duration;
 use tokio::{
@@ -140,8 +140,9 @@ impl Router {
         let pauses = backoff::Config { base, max: base * 20, ..backoff::Config::default() };
         let balancer = balancer
             .policy(RoundRobin::new())
-            .backoff(pauses.validate().expect("the pauses are positive"))
-            .outlier(outlier::Config::off().validate().expect("nothing is enabled"))
+            .backoff(pauses)
+            .and_then(|builder| builder.outlier(outlier::Config::off()))
+            .expect("the constants are valid")
             .resolve(Members(members));
         let following = Arc::new(AbortOnDropHandle::new(following));
         Ok(Self { balancer, assignment, error, set: set.into(), _following: following })
@@ -230,7 +231,7 @@ impl Router {
             let message = "the call has no key; put `HashKey::of(key)` into its extensions";
             return Err(Status::invalid_argument(message));
         };
-        let deadline = Due::of(&request).map(Due::instant);
+        let deadline = Deadline::of(&request).map(Deadline::instant);
         let limit = deadline.unwrap_or_else(|| Instant::now() + WAIT_MAX);
         let (mut head, body) = request.into_parts();
         let (kept, mut once) = match Replay::keep(body, BODY_BYTES_MAX) {
@@ -242,7 +243,7 @@ impl Router {
             let Ok(owner) = timeout_at(limit, self.owner(hash)).await else { break };
             let (picked, token) = owner?;
             if let Some(deadline) = deadline {
-                Due::at(deadline).write_timeout(&mut head.headers);
+                set_timeout(&mut head.headers, deadline.saturating_duration_since(Instant::now()));
             }
             let body = kept.as_ref().map(Replay::body).or_else(|| once.take());
             let request = Request::from_parts(head.clone(), body.expect("it is kept or is new"));

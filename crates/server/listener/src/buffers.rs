@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::{Status, body::Body};
 
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_proto::status::to_refusal;
-use quorate_resilience::layers::{BoxFuture, Due, deadline};
+use quorate_resilience::{BoxFuture, grpc::Held};
 use quorate_types::lock;
 
 /// A larger message is decoded and validated off the runtime's threads: it may have so many fields
@@ -44,7 +44,7 @@ pub(crate) struct Buffers {
     protocol: &'static Protocol,
     memory: Memory,
     kind: Kind,
-    due: Option<Due>,
+    due: Option<Instant>,
 }
 
 impl Buffers {
@@ -53,7 +53,7 @@ impl Buffers {
             protocol,
             memory: Memory::of_admitted(call),
             kind: call.operation().kind,
-            due: ticket.deadline().map(Due::at),
+            due: ticket.deadline(),
         }
     }
 
@@ -222,7 +222,7 @@ impl HttpBody for Incoming {
 /// The body of a response.
 pub(crate) struct Outgoing {
     protocol: &'static Protocol,
-    body: deadline::Held,
+    body: Held,
     /// `None` once the body counts itself.
     buffers: Option<Buffers>,
     wait: MemoryWait,
@@ -236,7 +236,7 @@ impl Outgoing {
     pub(crate) fn of(buffers: Buffers, body: Body, permit: Option<Arc<Permit>>) -> Self {
         // The request layer enforces the deadlines of its own streams.
         let due = if buffers.kind.is_exempt() { buffers.due } else { None };
-        let body = deadline::Held::Here(body);
+        let body = Held::Here(body);
         let mut outgoing = Self {
             protocol: buffers.protocol,
             body,
@@ -251,8 +251,8 @@ impl Outgoing {
         outgoing
     }
 
-    fn end_at(&mut self, due: Due, kind: Kind) {
-        self.end = Some((Box::pin(sleep_until(due.instant())), kind));
+    fn end_at(&mut self, due: Instant, kind: Kind) {
+        self.end = Some((Box::pin(sleep_until(due)), kind));
     }
 
     pub(crate) fn poll_frame(
@@ -279,8 +279,7 @@ impl Outgoing {
         if !is_large(&large) {
             return Poll::Ready(Some(Ok(large)));
         }
-        let (Some(buffers), deadline::Held::Here(body)) = (self.buffers.take(), &mut self.body)
-        else {
+        let (Some(buffers), Held::Here(body)) = (self.buffers.take(), &mut self.body) else {
             return Poll::Ready(Some(Ok(large)));
         };
         // From its first large frame on, the body is wrapped, and sent in counted pieces.
@@ -291,7 +290,7 @@ impl Outgoing {
         let wait = MemoryWait::default();
         let rest = Bytes::new();
         let pieces = ChunkedBody { body, buffers, wait, next, rest, held: None };
-        self.body = deadline::Held::Here(Body::new(pieces));
+        self.body = Held::Here(Body::new(pieces));
         if let Some(due) = due {
             self.body.watch(due);
             self.end_at(due, kind);
@@ -300,12 +299,12 @@ impl Outgoing {
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
-        matches!(&self.body, deadline::Held::Here(body) if body.is_end_stream())
+        matches!(&self.body, Held::Here(body) if body.is_end_stream())
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
         match &self.body {
-            deadline::Held::Here(body) if self.buffers.is_none() => body.size_hint(),
+            Held::Here(body) if self.buffers.is_none() => body.size_hint(),
             // The body may still be replaced by a refusal.
             _ => SizeHint::new(),
         }

@@ -40,7 +40,10 @@ use quorate_proto::{
     CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, VIEW_WAIT_KEY,
     batch::v1::ExchangeRequest, cluster::v1::ObservedRequest,
 };
-use quorate_resilience::layers::{BoxFuture, code_in, timeout_in};
+use quorate_resilience::{
+    BoxFuture,
+    grpc::{code_in, timeout_in},
+};
 use quorate_types::Duration;
 
 /// The header that carries a request's outcome.

@@ -152,7 +152,7 @@ pub(crate) fn backoff() -> Backoff {
         jitter: 1.0 / 3.0,
         max: Duration::from_millis(750),
     };
-    Backoff::new(config.validate().expect("the parameters are in range"))
+    Backoff::new(config).expect("the parameters are in range")
 }
 
 /// A status as text.

@@ -19,7 +19,7 @@ use tokio::{
 use tonic::{Code, Status};
 
 use quorate_api::{PeerReads, PeerResponse, Principal};
-use quorate_balance::{Avoid, Balancer, Endpoint, Error, Picked, Resolver};
+use quorate_balance::{Avoid, Balancer, Endpoint, Error, Picked, Resolver, backoff, outlier};
 use quorate_proto::{
     NODE_SERVICE,
     command::v1::{Reason, Refusal},
@@ -34,7 +34,6 @@ use quorate_replica::{
     Handle, LAG_ENTRIES_MAX,
     streaming::{Changes, Cursor},
 };
-use quorate_resilience::{backoff, outlier};
 use quorate_state_machine::{ChangePosition, Keyspace, View};
 use quorate_types::{Duration, KeyRange};
 
@@ -82,11 +81,11 @@ impl Reads {
             };
             // A failure counts only for this read, since the node may have recovered by the next
             // one.
-            let outlier = outlier::Config::off().validate().expect("nothing is set");
             Balancer::builder()
+                .outlier(outlier::Config::off())
+                .and_then(|builder| builder.backoff(backoff))
+                .expect("the constants are valid")
                 .connect(connect)
-                .backoff(backoff.validate().expect("they are in bounds"))
-                .outlier(outlier)
                 .resolve(LocalResolver { node: self.node.clone(), changes: None })
         })
     }

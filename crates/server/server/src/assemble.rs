@@ -17,6 +17,7 @@ use crate::{
     listeners,
     queries::PersistentQueries,
     registration::{ETCD_URL_KEY, Registration},
+    tasks::Tasks,
 };
 use quorate_api::{Api, ApiOptions, Drain, MonitorOptions};
 use quorate_api::{joining::once_caught_up, sql::Pool};
@@ -27,7 +28,6 @@ use quorate_net::{ConnectionLimits, ListenOptions};
 use quorate_peer::{LinkLab, PeerOptions, PeerTransport};
 use quorate_proto::{KAFKA_ADDRESS_KEY, auth::v1::Secret, discovery::v1::RegisterRequest};
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
-use quorate_resilience::layers::scope;
 use quorate_runtime::{Dedicated, tcp::TcpListener};
 use quorate_storage::DataDir;
 use quorate_types::Duration;
@@ -256,7 +256,7 @@ impl Server {
         slow_request: Duration,
     ) -> Self {
         let handle = node.running.handle().clone();
-        let tasks = scope::Scope::new();
+        let tasks = Tasks::new();
         let closing = CancellationToken::new();
         let leaving = tasks.child();
 
@@ -286,7 +286,7 @@ impl Server {
         let clients = frontends.serve(grpc.clone(), bound.client, bound.adapters, &client_options);
         let peer_routes = listeners::peer_routes(&node.transport);
         let peers = node.consensus.within(|| {
-            let stop = tasks.handle().token();
+            let stop = tasks.token();
             quorate_peer::serve(bound.peer, peer_routes, limits.connections, peer_options, stop)
         });
 
@@ -330,14 +330,14 @@ impl Server {
 
 /// Starts the tasks that report the node's health, keep it registered, and probe other instances.
 fn spawn_discovery(
-    leaving: &scope::Scope,
+    leaving: &Tasks,
     handle: &Handle,
     health: &NodeHealth,
     registration: &Registration,
     probe_targets: ProbeTargets,
 ) {
     let followed = health.clone();
-    leaving.spawn_with("health", move |task| followed.follow(task));
+    leaving.spawn("health", followed.follow());
     leaving.spawn("registration", once_caught_up(handle, registration.clone().keep_registered()));
     leaving.spawn("etcd's URL", once_caught_up(handle, registration.clone().keep_etcd_url()));
     let share = probe_share(handle.clone(), registration.instance_id(), probe_targets);

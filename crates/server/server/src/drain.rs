@@ -2,7 +2,7 @@
 //! leadership, ends streams with a status that refers to other nodes, completes requests, and
 //! finally removes the registration. Each step has a time limit; what is left after it is aborted.
 
-use std::{mem, sync::Arc};
+use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -78,7 +78,7 @@ impl Server {
         tracing::info!(?scope, "draining");
         self.health.registry.drain();
         self.handle().set_draining();
-        let _logged = mem::take(&mut self.leaving).close("node draining").await;
+        self.leaving.close().await;
         if scope == Scope::Node {
             tokio::join!(
                 self.registration.drain(REPORT_TIMEOUT),
@@ -102,7 +102,7 @@ impl Server {
             self.registration.remove(DEREGISTER_TIMEOUT).await;
         }
         self.transport.shutdown().await;
-        let _logged = self.tasks.close("node stopping").await;
+        self.tasks.close().await;
         let _given_up = timeout(CLOSE_TIMEOUT, &mut self.peers).await;
         self.running.stop().await;
         self.spans.close().await;

@@ -14,7 +14,6 @@ use quorate_listener::Gate;
 use quorate_net::Tls;
 use quorate_proto::cluster::v1::NodeStatus;
 use quorate_replica::{Handle, LAG_ENTRIES_MAX};
-use quorate_resilience::layers::scope::Task;
 use quorate_state_machine::ApplyFailure;
 use quorate_types::lock;
 
@@ -122,23 +121,29 @@ impl NodeHealth {
         (status, self.registry.report(Probe::Readiness))
     }
 
-    /// Follows the leader until the task's scope is cancelled or the node ends; whichever way it
-    /// ends, the registry is then drained. Cancel the scope some time before the streams, so that
-    /// clients switch to other nodes by themselves.
-    pub(crate) async fn follow(self, task: Task) {
-        let registry = self.registry.clone();
-        task.cleanup("report not serving", async move { registry.drain() });
+    /// Follows the leader until it is dropped or the node ends; whichever way it ends, the registry
+    /// is then drained. Drop it some time before the streams, so that clients switch to other nodes
+    /// by themselves.
+    pub(crate) async fn follow(self) {
+        let _drains = DrainOnDrop(self.registry.clone());
         let mut status = self.handle.watch_status();
         let mut members = self.handle.directory().watch();
         loop {
             self.refresh();
             tokio::select! {
                 biased;
-                () = task.cancelled() => return,
                 _ = members.changed() => {}
                 changed = status.changed() => if changed.is_err() { return },
             }
         }
+    }
+}
+
+struct DrainOnDrop(Health);
+
+impl Drop for DrainOnDrop {
+    fn drop(&mut self) {
+        self.0.drain();
     }
 }
 

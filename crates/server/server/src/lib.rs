@@ -6,7 +6,6 @@
 mod admin;
 mod assemble;
 mod auth;
-mod descriptors;
 mod discovery;
 mod drain;
 mod error;
@@ -25,6 +24,7 @@ mod server;
 mod settings;
 mod start;
 mod supervisor;
+mod tasks;
 pub mod telemetry;
 
 use std::{future::Future, pin::Pin};

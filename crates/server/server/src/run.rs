@@ -1,5 +1,6 @@
 //! Runs a node as a process: `quorate node` from start to exit.
 
+mod descriptors;
 mod give_up;
 mod signals;
 
@@ -9,7 +10,7 @@ use self::signals::{Request, Signals, Stop};
 use crate::{
     Error, Scope, Server, Sources, ValidConfig,
     auth::{self, Certificates},
-    descriptors, join, log_time,
+    join, log_time,
     reload::Reloader,
     settings::memory,
     supervisor, telemetry,

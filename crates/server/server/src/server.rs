@@ -6,14 +6,13 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     Addresses, Error, auth::Certificates, health::NodeHealth, queries::PersistentQueries,
-    registration::Registration,
+    registration::Registration, tasks::Tasks,
 };
 use quorate_api::Api;
 use quorate_listener::{Reporters, Spans};
 use quorate_metrics::Metrics;
 use quorate_peer::PeerTransport;
 use quorate_replica::{Handle, Running};
-use quorate_resilience::layers::scope;
 use quorate_runtime::Dedicated;
 
 /// A running node. Dropping it without [`Server::stop`] ends it like a crash.
@@ -29,12 +28,12 @@ pub struct Server {
     pub(super) api: Arc<Api>,
     pub(super) reporters: Arc<Reporters>,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
-    pub(super) leaving: scope::Scope,
+    pub(super) leaving: Tasks,
     /// Cancelled next: the listeners for clients then accept no more connections.
     pub(super) closing: CancellationToken,
     /// Closed last, parent of `leaving`: the admin pages and the node's background tasks. The peer
     /// listener ends with it. Cancelled if one of its tasks fails.
-    pub(super) tasks: scope::Scope,
+    pub(super) tasks: Tasks,
     /// The listeners for clients. Each ends when its last connection has closed.
     pub(super) clients: Vec<AbortOnDropHandle<()>>,
     pub(super) peers: AbortOnDropHandle<()>,
@@ -68,14 +67,10 @@ impl Server {
     /// Waits until the node fails: its disk failed, its cluster rejects it, or one of its tasks
     /// failed. Pending forever otherwise.
     pub async fn failed(&mut self) -> Error {
-        let tasks = self.tasks.handle();
         tokio::select! {
             error = self.running.failed() => Error::Node(error),
             words = self.transport.refused() => Error::Refused(words),
-            () = tasks.cancelled() => {
-                let reason = tasks.reason().expect("it is cancelled for one");
-                Error::Task(reason.to_string())
-            }
+            task = self.tasks.failed() => Error::Task(format!("task {task} failed")),
         }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn start(client: &Client, service: &str) -> Result<Server, Box<
         }
         "gateway" => {
             // A greeting changes nothing, so a failed one may be sent again.
-            let channel = Channel::builder().repeatable(|_| true).discover(client, "greeter");
+            let channel = Channel::builder().repeatable(|_| true).discover(client, "greeter")?;
             health.add("greeters", channel.clone(), each_second.optional())?;
             let greeters = GreeterServiceClient::new(channel);
             Routes::new(GreeterServiceServer::new(Gateway { greeters }))
@@ -70,7 +70,7 @@ pub(crate) async fn start(client: &Client, service: &str) -> Result<Server, Box<
         _ => return Err("name the service to run: greeter or gateway".into()),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let server = Server::start(listener, ServerLayer::new(&health), routes)?;
+    let server = Server::start(listener, ServerLayer::new("greeter", &health), routes)?;
     server.register(client, service).await?;
     Ok(server)
 }

@@ -1,150 +1,118 @@
 //! A call in flight, and what its end adds to the statistics of its endpoint.
 //!
-//! The endpoint's [`Monitor`](quorate_resilience::layers::hang::Monitor) decides whether a call
-//! without an answer is a failure. Nothing that a caller chooses counts against the endpoint.
+//! A time limit of this process, a broken call and a server error are failures. A cancellation, an
+//! inherited deadline and a call that was not sent count for nothing.
 
 use std::{
     error::Error,
     fmt,
-    iter::successors,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-use http::Request;
-use tonic::{Code, body::Body};
+use tonic::Code;
 
 use super::{FAILURE_COSTS, Load};
-use quorate_resilience::layers::{
-    BoxError, Outcome,
-    hang::{Extension, Provoked, Reading, Role, Sent},
-};
+use quorate_resilience::{BoxError, Deadline, grpc::Outcome};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, Instant};
 
-/// A call in flight. Dropping it without a result is a cancellation.
+/// A call in flight. Dropping it without a result is a cancellation or a timeout.
 #[derive(Debug)]
 pub(crate) struct Call {
     load: Arc<Load>,
     clock: Clock,
-    sent: Sent,
-    is_extended: bool,
-    has_ended: bool,
-    pub(crate) reading: Reading,
+    began: Instant,
+    deadline: Option<Deadline>,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Sent,
+    HasHeaders,
+    HasMessage,
+    Ended,
 }
 
 impl Call {
-    pub(crate) fn start(
-        load: Arc<Load>,
-        clock: Clock,
-        request: &mut Request<Body>,
-        role: Role,
-    ) -> (Self, Option<Extension>) {
+    pub(crate) fn start(load: Arc<Load>, clock: Clock, deadline: Option<Deadline>) -> Self {
         load.in_flight.fetch_add(1, Ordering::Relaxed);
         load.picks.fetch_add(1, Ordering::Relaxed);
         raise(&load.has_sent);
-        let (sent, extension) = load.monitor.begin(request, role, clock.now());
-        let is_extended = extension.is_some();
-        let reading = Reading::NotBegun;
-        (Self { load, clock, sent, is_extended, has_ended: false, reading }, extension)
-    }
-
-    /// A call without a request.
-    #[cfg(test)]
-    pub(crate) fn unsent(load: Arc<Load>, clock: Clock) -> Self {
-        Self::start(load, clock, &mut Request::default(), Role::Bounded).0
+        Self { load, clock, began: clock.now(), deadline, progress: Progress::Sent }
     }
 
     /// Records headers without a status.
     pub(crate) fn responded(&mut self) {
         let now = self.clock.now();
+        self.progress = Progress::HasHeaders;
         raise(&self.load.has_response);
-        if let Some(took) = self.load.monitor.responded(&mut self.sent, now) {
-            self.answered(took, now);
-        }
+        self.answered(now.since(self.began), now);
     }
 
-    /// Records that the call broke. Returns the error for the caller, marked for outer layers if
-    /// cancelled calls have provoked it.
-    pub(crate) fn broke(self, mut error: BoxError) -> BoxError {
-        if self.is_provoked(&*error) {
-            error = Box::new(Provoked(error));
-        }
-        let outcome = Provoked::outcome_of(&error);
+    /// Records data of the response.
+    pub(crate) const fn received(&mut self) {
+        self.progress = Progress::HasMessage;
+    }
+
+    /// Records that the call broke. Returns the error for the caller.
+    pub(crate) fn broke(self, error: BoxError) -> BoxError {
+        let outcome = Outcome::of_error(&*error);
         let error = Arc::new(error);
         self.load.broke.store(Some(Arc::clone(&error)));
         self.ended(outcome);
         Box::new(Breakage(error))
     }
 
-    /// Whether the error is the end of the connection, right after a burst of cancelled calls. The
-    /// server's reason is often lost then, because it closes its socket with unread data.
-    pub(crate) fn is_provoked(&self, error: &(dyn Error + 'static)) -> bool {
-        let ends_connection = |error: &h2::Error| error.is_io() || error.is_go_away();
-        self.load.has_burst(self.clock.now())
-            && successors(Some(error), |&error| error.source())
-                .any(|cause| cause.downcast_ref().is_some_and(ends_connection))
-    }
-
-    /// Records that the request was not sent, so its waiting time has no meaning.
-    pub(crate) fn not_sent(mut self) {
-        self.has_ended = true;
-    }
-
     /// Records the result of the call.
     pub(crate) fn ended(mut self, outcome: Outcome) {
-        self.end(outcome, self.clock.now());
+        self.end(outcome);
     }
 
     fn answered(&self, took: Duration, now: Instant) {
         self.load.count_latency(took);
-        self.estimate(took, now);
+        self.load.latency.observe(took, now);
     }
 
-    /// Updates the estimate of the latency, unless only this call was slow. An extended call may be
-    /// of a slow method whose callers all leave early at the other endpoints.
-    fn estimate(&self, took: Duration, now: Instant) {
-        let load = &self.load;
-        let is_exception = (self.is_extended && !load.is_unknown())
-            || load.monitor.detector().is_overtaken(now.before(took), now);
-        if !is_exception || took <= load.latency.cost(now) {
-            load.latency.observe(took, now);
-        }
-    }
-
-    fn end(&mut self, outcome: Outcome, now: Instant) {
-        self.has_ended = true;
+    fn end(&mut self, outcome: Outcome) {
+        let now = self.clock.now();
+        let progress = std::mem::replace(&mut self.progress, Progress::Ended);
         let load = &self.load;
         if matches!(outcome, Outcome::Status(_)) {
             raise(&load.has_response);
         }
-        let counted = load.monitor.end(&self.sent, outcome, self.reading, now);
-        let since = if self.sent.has_response() { None } else { self.sent.waits_since() };
-        let waited = since.map(|since| now.since(since));
-        match (counted, waited) {
-            // The response would have taken longer than this, for example if a hedge was faster.
-            (Outcome::Cancelled, Some(waited)) if waited > load.latency.cost(now) => {
-                return self.estimate(waited, now);
+        let outcome = outcome.with_deadline(self.deadline);
+        let waited =
+            if progress == Progress::Sent { now.since(self.began) } else { Duration::ZERO };
+        let failed = match outcome {
+            // The response would have taken at least this long.
+            Outcome::Cancelled if waited > load.latency.cost(now) => {
+                return load.latency.observe(waited, now);
             }
             // The caller chooses the method.
-            (Outcome::Cancelled | Outcome::Status(Code::Unimplemented), _) => return,
-            (Outcome::Status(_), Some(waited)) if counted == outcome => self.answered(waited, now),
-            _ => {}
-        }
-        let failed = counted.is_failure();
+            Outcome::Cancelled | Outcome::NotSent | Outcome::Status(Code::Unimplemented) => return,
+            // A stream that delivers messages may well last until its deadline.
+            Outcome::TimedOut => progress != Progress::HasMessage,
+            Outcome::Broken => true,
+            Outcome::Status(code) => {
+                if progress == Progress::Sent {
+                    self.answered(waited, now);
+                }
+                is_server_error(code)
+            }
+        };
         let counter = if failed { &load.failures } else { &load.successes };
         counter.fetch_add(1, Ordering::Relaxed);
         load.success_rate.record(!failed, now);
         if failed {
-            load.latency.observe(waited.unwrap_or_default().max(FAILURE_COSTS), now);
+            load.latency.observe(waited.max(FAILURE_COSTS), now);
         }
         // An overloaded endpoint gets fewer calls. Ejecting it would move its load to the others.
-        let is_busy = counted == Outcome::Status(Code::ResourceExhausted);
-        // The policies avoid an endpoint that hangs, so more failures may take long to come.
-        let hangs = failed && load.monitor.detector().hangs(now) && load.tally.trip();
-        if load.tally.record(!failed || is_busy) || hangs {
+        let is_busy = outcome == Outcome::Status(Code::ResourceExhausted);
+        if load.tally.record(!failed || is_busy) {
             load.suspicion.notify_one();
         }
     }
@@ -153,12 +121,23 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.load.in_flight.fetch_sub(1, Ordering::Relaxed);
-        if !self.has_ended {
-            let now = self.clock.now();
-            self.load.cancel(now);
-            self.end(Outcome::Cancelled, now);
+        if self.progress != Progress::Ended {
+            self.end(Outcome::of_drop());
         }
     }
+}
+
+/// Whether the endpoint, or a service that it depends on, does not work.
+const fn is_server_error(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unknown
+            | Code::DeadlineExceeded
+            | Code::ResourceExhausted
+            | Code::Internal
+            | Code::Unavailable
+            | Code::DataLoss
+    )
 }
 
 /// Sets a flag that is usually set already, without writing to its cache line in that case.
@@ -187,14 +166,14 @@ impl Error for Breakage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_resilience::hang;
+    use quorate_resilience::time_out;
 
     fn load(clock: Clock) -> Arc<Load> {
-        Arc::new(Load::new(Arc::default(), Arc::default(), hang::ValidConfig::default(), clock))
+        Arc::new(Load::new(Arc::default(), Arc::default(), clock.now()))
     }
 
     fn start(load: &Arc<Load>, clock: Clock) -> Call {
-        Call::unsent(Arc::clone(load), clock)
+        Call::start(Arc::clone(load), clock, None)
     }
 
     #[tokio::test(start_paused = true)]
@@ -214,18 +193,23 @@ mod tests {
         drop(after(0).await);
         assert_eq!(millis(), 400, "what is given up at once tells nothing");
 
-        let slow = after(4_000).await;
-        after(10).await.ended(Outcome::Status(Code::Ok));
-        drop(slow);
-        assert!(millis() < 400 && load.failures() == 0, "it answers others");
-
         let mut streaming = after(0).await;
         streaming.responded();
         tokio::time::advance(Duration::from_secs(5)).await;
         drop(streaming);
         assert!(millis() < 400, "its answer had begun");
-        drop(after(3_000).await);
-        assert_eq!((load.failures(), load.in_flight()), (1, 0), "it had the whole limit");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_is_a_failure_until_the_first_message() {
+        let clock = Clock::start();
+        let load = load(clock);
+        let [silent, mut empty, mut streaming] = [(); 3].map(|()| start(&load, clock));
+        empty.responded();
+        streaming.responded();
+        streaming.received();
+        time_out(|| drop([silent, empty, streaming]));
+        assert_eq!((load.failures(), load.successes(), load.in_flight()), (2, 1, 0));
     }
 
     #[tokio::test(start_paused = true)]

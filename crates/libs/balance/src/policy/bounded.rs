@@ -1,5 +1,4 @@
-//! Shared code of the policies with keys: the hash of a call's key, and the bound on an endpoint's
-//! load.
+//! The hash of a call's key, and the bound on an endpoint's load.
 //!
 //! The bound follows Mirrokni, Thorup and Zadimoghaddam, "Consistent hashing with bounded loads"
 //! (2016): no endpoint has more calls in flight than a factor times its share of all. If the

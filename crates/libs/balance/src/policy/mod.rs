@@ -6,7 +6,6 @@
 
 mod bounded;
 mod least_requests;
-mod maglev;
 mod peak_ewma;
 mod pick_first;
 mod random;
@@ -15,19 +14,16 @@ mod round_robin;
 #[cfg(test)]
 mod tests;
 mod weighted;
-mod zone_aware;
 
 use std::{fmt, sync::Arc};
 
 pub use least_requests::LeastRequests;
-pub use maglev::Maglev;
 pub use peak_ewma::PeakEwma;
 pub use pick_first::PickFirst;
 pub use random::Random;
 pub use ring_hash::RingHash;
 pub use round_robin::RoundRobin;
 pub use weighted::Weighted;
-pub use zone_aware::ZoneAware;
 
 use crate::{Endpoint, Load};
 use quorate_types::{Duration, Instant, Rng};

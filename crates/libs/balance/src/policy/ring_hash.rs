@@ -22,12 +22,10 @@ const RING_POINTS_MAX: usize = 1 << 20;
 /// its load is within the bound. A call without a key goes to a random endpoint.
 ///
 /// The number of an endpoint's points is proportional to its weight, and so is its share of the
-/// keys, to within about 10 % with the default number. [`Maglev`] is more even, but moves a few
-/// more keys when endpoints are added or removed. If weights differ, the average weight changes
-/// too, which moves some more keys.
+/// keys, to within about 10 % with the default number. If weights differ, adding or removing an
+/// endpoint changes the average weight, which moves some more keys.
 ///
 /// [`HashKey`]: crate::HashKey
-/// [`Maglev`]: super::Maglev
 #[derive(Clone, Copy, Debug)]
 pub struct RingHash {
     points: u32,

@@ -21,17 +21,14 @@ fn every_policy() -> Vec<Box<dyn Policy>> {
         Box::new(PeakEwma),
         Box::new(RingHash::new()),
         Box::new(RingHash::new().without_load_factor()),
-        Box::new(Maglev::new()),
-        Box::new(Maglev::new().without_load_factor()),
-        Box::new(ZoneAware::new("a", LeastRequests)),
     ]
 }
 
-/// A hundred endpoints of different weights in three zones, all with calls in flight.
+/// A hundred endpoints of different weights, all with calls in flight.
 fn fleet() -> Vec<Arc<Backend>> {
     let endpoint = |at: u32| {
         let endpoint = Endpoint::new(format!("n{at}:1")).expect("it is well formed");
-        endpoint.with_weight(1 + at % 7).in_zone(["a", "b", "c"][at as usize % 3])
+        endpoint.with_weight(1 + at % 7)
     };
     (0..100).map(|at| Arc::new(Backend::unconnected(endpoint(at), 1 + at % 5))).collect()
 }
@@ -63,14 +60,11 @@ fn each_policy_picks_the_only_one() {
 #[test]
 fn policies_have_different_names() {
     let names = every_policy().iter().map(|policy| policy.name()).collect::<BTreeSet<_>>();
-    assert_eq!(names.len(), 9, "{names:?}");
+    assert_eq!(names.len(), 7, "{names:?}");
 }
 
-fn by_key(load_factor: f64) -> [Box<dyn Policy>; 2] {
-    [
-        Box::new(RingHash::new().with_load_factor(load_factor)),
-        Box::new(Maglev::new().with_table_size(1_009).with_load_factor(load_factor)),
-    ]
+fn by_key(load_factor: f64) -> [Box<dyn Policy>; 1] {
+    [Box::new(RingHash::new().with_load_factor(load_factor))]
 }
 
 proptest! {
@@ -92,7 +86,7 @@ proptest! {
             let mut calls = Vec::new();
             for (key, ends) in &keys {
                 let place = picker.pick(&ready, &keyed(*key));
-                calls.push(Call::unsent(Arc::clone(ready[place].shared_load()), clock));
+                calls.push(Call::start(Arc::clone(ready[place].shared_load()), clock, None));
                 let share = f64::from(weights[place]) / f64::from(total);
                 let most = (load_factor * share * calls.len() as f64).ceil();
                 let own = f64::from(ready[place].load().in_flight());
@@ -112,7 +106,7 @@ fn a_key_stays_at_home_while_there_is_capacity_and_returns_there() {
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let home = picker.pick(&ready, &keyed(7));
         let clock = Clock::start();
-        let call = |place: usize| Call::unsent(Arc::clone(ready[place].shared_load()), clock);
+        let call = |place: usize| Call::start(Arc::clone(ready[place].shared_load()), clock, None);
         let held = [call(home), call(home)];
         let away = picker.pick(&ready, &keyed(7));
         assert_ne!(away, home, "{}: two of three would be more than its share", policy.name());
@@ -129,7 +123,7 @@ fn the_keys_of_a_full_endpoint_part() {
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let theirs = (0..1_000).filter(|key| picker.pick(&ready, &keyed(*key)) == 4);
         let theirs: Vec<u64> = theirs.collect();
-        let load = || Call::unsent(Arc::clone(ready[4].shared_load()), Clock::start());
+        let load = || Call::start(Arc::clone(ready[4].shared_load()), Clock::start(), None);
         let held = [load(), load()];
         let heirs: BTreeSet<_> =
             theirs.iter().map(|key| picker.pick(&ready, &keyed(*key))).collect();
@@ -140,16 +134,13 @@ fn the_keys_of_a_full_endpoint_part() {
 
 #[test]
 fn without_a_bound_a_key_stays_whatever_the_load() {
-    let unbounded: [Box<dyn Policy>; 2] = [
-        Box::new(RingHash::new().without_load_factor()),
-        Box::new(Maglev::new().without_load_factor()),
-    ];
+    let unbounded: [Box<dyn Policy>; 1] = [Box::new(RingHash::new().without_load_factor())];
     for policy in unbounded {
         let ready = backends(10);
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
         let home = picker.pick(&ready, &keyed(7));
         let held: Vec<_> = (0..50)
-            .map(|_| Call::unsent(Arc::clone(ready[home].shared_load()), Clock::start()))
+            .map(|_| Call::start(Arc::clone(ready[home].shared_load()), Clock::start(), None))
             .collect();
         assert_eq!(picker.pick(&ready, &keyed(7)), home, "with {} in flight", held.len());
     }

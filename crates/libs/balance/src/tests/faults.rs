@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tonic::{Code, body::Body};
-use tower::{Layer as _, ServiceExt as _};
+use tower::ServiceExt as _;
 
 use super::{
     MS,
@@ -21,11 +21,9 @@ use super::{
 };
 use crate::{
     Balancer, BoxError, BoxFuture, Connect, Connection, Connectivity, Endpoint, Error,
-    Http2Connector, Maglev, Policy, Random, Resolver, RingHash, SlowStart, Static, Subset,
-    WaitForReady, Weighted, ZoneAware, backoff,
+    Http2Connector, Policy, Resolver, RingHash, SlowStart, Static, WaitForReady, Weighted, backoff,
     policy::{Candidates, Picker},
 };
-use quorate_resilience::{circuit_breaker, layers::GrpcCircuitBreakerLayer};
 use quorate_types::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -159,21 +157,18 @@ async fn a_panic_of_a_policy_a_connector_or_an_interceptor_fails_the_calls_with_
 async fn the_least_and_the_largest_settings_serve_calls() {
     let fleet = Fleet::of(4);
     fleet.publish(|all| {
-        all[0] = all[0].clone().with_weight(u32::MAX).in_zone("other");
+        all[0] = all[0].clone().with_weight(u32::MAX);
         all[1] = all[1].clone().with_weight(0);
     });
     fleet.kill(3);
     let base = Balancer::builder().connect(fleet.clone());
     let endless = backoff::Config { base: Duration::MAX, max: Duration::MAX, ..Default::default() };
     let mut builders = vec![base.clone().policy(Weighted::new())];
-    builders.extend(endless.validate().map(|endless| base.clone().backoff(endless)));
+    builders.push(base.clone().backoff(endless).expect("it is valid"));
     for number in [0.0, f64::NEG_INFINITY, f64::INFINITY, f64::NAN] {
-        let zones = ZoneAware::new("z", Random).with_overprovisioning(number);
         builders.extend([
             base.clone().panic_threshold(number),
-            base.clone().policy(zones.with_client_share(number)),
             base.clone().policy(RingHash::new().with_points(0).with_load_factor(number)),
-            base.clone().policy(Maglev::new().with_table_size(0).with_load_factor(number)),
         ]);
         for window in [Duration::ZERO, Duration::MAX] {
             let slow = SlowStart { window, share_min: number };
@@ -181,10 +176,9 @@ async fn the_least_and_the_largest_settings_serve_calls() {
             builders.push(base.clone().slow_start(slow));
         }
     }
-    builders.push(base.clone().policy(RingHash::new().with_points(u32::MAX)));
-    builders.push(base.policy(Maglev::new().with_table_size(u32::MAX)));
+    builders.push(base.policy(RingHash::new().with_points(u32::MAX)));
     for builder in builders {
-        let balance = builder.resolve(Subset::new(fleet.list(), "client", usize::MAX));
+        let balance = builder.resolve(fleet.list());
         let answer = timeout(LIMIT, fleet.call(&balance)).await;
         assert!(matches!(answer, Ok(Ok(()))), "{answer:?} {:?}", balance.view());
     }
@@ -218,32 +212,6 @@ async fn defensive(tasks: &mut JoinSet<()>, connections: Arc<AtomicU32>) -> Stat
 
 fn to(path: &str) -> Request<Body> {
     Request::post(path).body(Body::empty()).expect("a path")
-}
-
-#[tokio::test]
-async fn a_connection_that_cancelled_calls_have_closed_counts_against_nothing() {
-    let (mut tasks, connections) = (JoinSet::new(), Arc::<AtomicU32>::default());
-    let hour = Duration::from_hours(1);
-    let slowly = backoff::Config { base: hour, max: hour, ..Default::default() };
-    let builder = Balancer::builder().backoff(slowly.validate().expect("it works"));
-    let balance = builder.resolve(defensive(&mut tasks, Arc::clone(&connections)).await);
-    let breaker = GrpcCircuitBreakerLayer::new(circuit_breaker::ValidConfig::default());
-    let stack = breaker.layer(balance.clone());
-    balance.ready().await.expect("it comes up");
-    let mut others = JoinSet::new();
-    for _ in 0..10 {
-        others.spawn(stack.clone().oneshot(to("/wait")));
-    }
-    tokio::task::yield_now().await;
-    while others.len() == 10 {
-        let _ = timeout(MS, stack.clone().oneshot(to("/wait"))).await;
-        others.try_join_next();
-    }
-    timeout(LIMIT, others.join_all()).await.expect("their connection has ended");
-    let answer = timeout(LIMIT, stack.oneshot(to("/ok"))).await.expect("it ends");
-    assert_eq!(answer.expect("it has connected again").headers()["grpc-status"], "0");
-    assert!(connections.load(Relaxed) > 1);
-    assert_eq!((breaker.handle().stats().failures, balance.view().endpoints[0].failures), (0, 0));
 }
 
 #[tokio::test]

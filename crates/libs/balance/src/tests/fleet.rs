@@ -33,9 +33,6 @@ use quorate_types::Duration;
 /// Far longer than any of these tests, in virtual time.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// A method that takes 2 s longer than the others.
-pub(super) const SLOW: &str = "/test.Service/Slow";
-
 /// How a backend behaves.
 #[derive(Clone, Debug)]
 pub(super) struct Nature {
@@ -111,8 +108,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Fleet {
     pub(super) fn of(count: usize) -> Self {
-        let endpoints = (0..count)
-            .map(|at| Endpoint::new(format!("n{at}:1")).expect("well formed").in_zone("z"));
+        let endpoints =
+            (0..count).map(|at| Endpoint::new(format!("n{at}:1")).expect("well formed"));
         let server = || {
             Arc::new(Server {
                 nature: watch::Sender::default(),
@@ -389,8 +386,7 @@ impl Connection for Wire {
             server.taken.fetch_add(1, Ordering::Relaxed);
             server.in_flight.fetch_add(1, Ordering::Relaxed);
             let serving = Serving(Arc::clone(&server));
-            let slow = if request.uri().path() == SLOW { 2 } else { 0 };
-            let work = sleep_until(Instant::now() + nature.answers_in + Duration::from_secs(slow));
+            let work = sleep_until(Instant::now() + nature.answers_in);
             if within(life, work).await.is_none() {
                 return Err(CallError::Broken("the backend is gone".into()));
             }

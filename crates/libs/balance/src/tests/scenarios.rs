@@ -16,12 +16,10 @@ use super::{
     fleet::{Fleet, Says},
 };
 use crate::{
-    Balancer, BalancerBuilder, BalancerView, EndpointView, HashKey, LeastRequests, Maglev,
-    PeakEwma, PickFirst, Policy, Random, RingHash, RoundRobin, SlowStart, WaitForReady, Weighted,
-    ZoneAware,
+    Balancer, BalancerBuilder, BalancerView, EndpointView, HashKey, LeastRequests, PeakEwma,
+    PickFirst, Policy, Random, RingHash, RoundRobin, SlowStart, WaitForReady, Weighted, outlier,
     policy::{Candidates, Connects, Picker, mix},
 };
-use quorate_resilience::outlier;
 use quorate_types::Duration;
 
 /// The number of callers, each with one call at a time.
@@ -59,10 +57,8 @@ fn rows() -> Vec<Row> {
         row(|| any(PeakEwma), (0.0, 0.01), 0.02),
         row(|| any(Random), (FAIR - SLACK, FAIR + SLACK), FAIR + SLACK),
         row(|| any(Weighted::new()), (FAIR - SLACK, FAIR + SLACK), FAIR + SLACK),
-        row(|| any(ZoneAware::new("z", LeastRequests)), (0.01, 0.07), 0.02),
         // By key, but the load limit moves the calls that a slow backend cannot take.
         row(|| any(RingHash::new()), (0.01, 0.1), FAIR + 0.1),
-        row(|| any(Maglev::new()), (0.01, 0.1), FAIR + SLACK),
     ]
 }
 
@@ -132,7 +128,7 @@ impl Row {
 }
 
 fn never_ejects(builder: BalancerBuilder) -> BalancerBuilder {
-    builder.outlier(outlier::Config::off().validate().expect("it is off"))
+    builder.outlier(outlier::Config::off()).expect("it is valid")
 }
 
 /// The results of a load.
@@ -449,37 +445,4 @@ async fn while_the_resolver_is_away_its_last_list_stays() {
         fleet.until_view(&balance, |view| view.endpoints.len() == 2).await;
         assert_eq!(balance.view().resolver_error, None, "{name}: it is back");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn calls_leave_their_zone_when_it_is_gone_and_come_back_with_it() {
-    let fleet = Fleet::of(4);
-    fleet.each(|nature| nature.answers_in = 10 * MS);
-    fleet.publish(|endpoints| {
-        for endpoint in &mut endpoints[2..] {
-            *endpoint = endpoint.clone().in_zone("far");
-        }
-    });
-    let policy = ZoneAware::new("z", LeastRequests);
-    let balance = Balancer::builder().policy(policy).connect(fleet.clone()).resolve(fleet.list());
-    let ready = |view: &BalancerView, count: usize| {
-        view.endpoints.iter().filter(|endpoint| endpoint.state == "READY").count() == count
-    };
-    fleet.until_view(&balance, |view| ready(view, 4)).await;
-    let home = load(&fleet, &balance, 1_000).await;
-    assert_eq!(home.taken[2..], [0, 0]);
-    // With a factor of 1.4, the remaining half of the zone cannot take all, so some calls leave it.
-    fleet.kill(0);
-    fleet.until_view(&balance, |view| ready(view, 3)).await;
-    let half = load(&fleet, &balance, 10_000).await;
-    let spilt = half.share(2) + half.share(3);
-    assert!((0.25..0.35).contains(&spilt) && half.failed == 0, "{half:?}");
-    fleet.kill(1);
-    fleet.until_view(&balance, |view| ready(view, 2)).await;
-    let away = load(&fleet, &balance, 1_000).await;
-    assert_eq!((away.failed, away.taken[2] + away.taken[3]), (0, 1_000));
-    [0, 1].into_iter().for_each(|at| fleet.revive(at));
-    fleet.until_view(&balance, |view| ready(view, 4)).await;
-    let back = load(&fleet, &balance, 1_000).await;
-    assert_eq!((back.failed, &back.taken[2..]), (0, &[0, 0][..]));
 }

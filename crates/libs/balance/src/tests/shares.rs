@@ -5,11 +5,11 @@ use http::Extensions;
 
 use super::{MS, fleet::Fleet};
 use crate::{
-    Balancer, BalancerView, HashKey, Maglev, Policy, RingHash, RoundRobin, Weighted, ZoneAware,
+    Balancer, BalancerView, HashKey, Policy, RingHash, Weighted,
+    load::ewma::PeakEwma,
     policy::{Candidates, testing},
 };
-use quorate_resilience::ewma::{PeakEwma, ValidConfig};
-use quorate_types::Instant;
+use quorate_types::{Duration, Instant};
 
 /// A balancer with all connections open.
 async fn over(fleet: &Fleet, policy: impl Policy) -> Balancer {
@@ -43,11 +43,7 @@ async fn weights_are_kept_and_follow_what_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_finds_its_endpoint_again_when_that_comes_back() {
-    a_key_comes_home(RingHash::new()).await;
-    a_key_comes_home(Maglev::new()).await;
-}
-
-async fn a_key_comes_home(policy: impl Policy) {
+    let policy = RingHash::new();
     let name = policy.name();
     let fleet = Fleet::of(3);
     let balance = over(&fleet, policy).await;
@@ -72,31 +68,11 @@ async fn a_key_comes_home(policy: impl Policy) {
     assert_eq!(fleet.served()[home], 22, "{name}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_zone_that_lacks_an_endpoint_spills_in_proportion() {
-    let fleet = Fleet::of(4);
-    fleet.publish(|list| {
-        for (at, endpoint) in list.iter_mut().enumerate() {
-            *endpoint = endpoint.clone().in_zone(if at < 2 { "here" } else { "there" });
-        }
-    });
-    let balance = over(&fleet, ZoneAware::new("here", RoundRobin::new())).await;
-    calls(&fleet, &balance, 100).await;
-    assert_eq!(fleet.served(), [50, 50, 0, 0]);
-    fleet.kill(0);
-    calls(&fleet, &balance, 1_000).await;
-    let served = fleet.served();
-    // Half of the zone is left, and gets 1.4 times that share.
-    assert!(served[1].abs_diff(750) < 60, "{served:?}");
-    assert!(served[2].min(served[3]) > 100, "{served:?}");
-}
-
-/// The resilience crate uses no threads, so this test is here.
 #[test]
 fn what_many_threads_do_at_once_all_counts() {
     const EACH: u32 = 20_000;
     const THREADS: u32 = 4;
-    let cost = PeakEwma::new(ValidConfig::default(), Instant::ZERO);
+    let cost = PeakEwma::new(Duration::from_secs(10), Instant::ZERO);
     let ready = testing::weighing(&[1, 2, 5]);
     let picker = Weighted::new().picker(&Candidates { ready: &ready, all: &[] });
     let work = |thread: u32| {

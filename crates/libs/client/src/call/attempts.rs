@@ -1,7 +1,7 @@
 //! Executes a unary call: tries one node after another until there is a response or the time limit
 //! is reached.
 //!
-//! Each attempt goes through the layers of [`crate::client::stack`]. If a node is slow to respond,
+//! Each attempt passes the limit and the breakers of [`crate::client::stack`]. If a node is slow to respond,
 //! another one is asked too, if repeating the call is harmless, so that a paused node does not cost the
 //! whole call. An attempt that a breaker rejected was not sent, and goes to another node immediately.
 //!
@@ -17,7 +17,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
 use tonic::Status;
 
 use crate::{
@@ -28,17 +31,13 @@ use crate::{
         raw,
     },
     client::credential::Credential,
-    client::stack::{BREAKER_TIME_MIN, Node, breaker_bypass_wait, release_permit, silence_timeout},
+    client::retries::Pauses,
+    client::stack::{BREAKER_TIME_MIN, breaker_bypass_wait, verdict},
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
 use quorate_proto::{Effect, Method, TRACEPARENT, command::v1::Reason};
-use quorate_resilience::{
-    layers::{
-        Repeatable, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit, hang::TimeLimit,
-    },
-    retry::Pauses,
-};
+use quorate_resilience::{Breaker, Deadline, breaker::Verdict, grpc::CIRCUIT_OPEN, time_out};
 use quorate_types::{Duration, Rng};
 
 /// A node counts as silent after this fraction of the call's remaining time.
@@ -158,7 +157,7 @@ impl Client {
             } else {
                 attempts.send_hedged(node, method, request).await
             };
-            release_permit(permit, &response);
+            drop(permit);
             let status = match response {
                 Ok(response) => {
                     self.router.record_leader(response.metadata());
@@ -179,7 +178,7 @@ impl Client {
     async fn permit_and_node(
         &self,
         attempts: &Attempts<'_>,
-    ) -> Result<(Option<Permit>, Picked), Error> {
+    ) -> Result<(Option<OwnedSemaphorePermit>, Picked), Error> {
         let permit = match attempts.limit {
             Limit::Within(_) => self.stack.acquire_permit(attempts.deadline).await?,
             Limit::Waiting(_) | Limit::Outage { .. } => None,
@@ -192,19 +191,9 @@ impl Client {
         if let Some(left) = attempts.left() {
             message.set_timeout(left);
         }
-        if matches!(attempts.limit, Limit::Within(_))
-            && let Some(left) = attempts.left()
-        {
-            // An attempt that is abandoned after this time without any response from its node counts
-            // as a failure.
-            if left >= BREAKER_TIME_MIN {
-                let limit = silence_timeout(attempts.hedge_delay().unwrap_or(left));
-                message.extensions_mut().insert(TimeLimit { limit, is_deadline: true });
-            }
-            // Only a read may outlast its caller, to find out whether its node hangs.
-            if attempts.effect == Effect::Read {
-                message.extensions_mut().insert(Repeatable(true));
-            }
+        // A call that waits for a lock may use up its time at a healthy node.
+        if let (Limit::Waiting(_), Some(deadline)) = (attempts.limit, attempts.deadline) {
+            message.extensions_mut().insert(Deadline::inherited(deadline));
         }
         if let Some(parent) = self.trace_parent() {
             let text = parent.to_string().parse().expect("hexadecimal digits and dashes");
@@ -276,7 +265,7 @@ impl<'a> Attempts<'a> {
         };
         // Calls that wait for a lock, and streams, always reconnect.
         let failures_max = match limit {
-            Limit::Within(_) => client.stack.retry().map_or(1, |retry| retry.attempts_max()),
+            Limit::Within(_) => client.stack.retry().map_or(1, |retry| retry.attempts_max),
             Limit::Waiting(_) | Limit::Outage { .. } => u32::MAX,
         };
         Self {
@@ -319,12 +308,13 @@ impl<'a> Attempts<'a> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// A chosen node, wrapped in the layers of this call.
-    fn with_layers(&self, node: Picked) -> Node {
-        match self.limit {
-            Limit::Within(_) => self.client.stack.with_breaker(node, self.left()),
-            Limit::Waiting(_) | Limit::Outage { .. } => Node::Right(node),
-        }
+    /// The breaker that an attempt at this node must pass, if any.
+    fn breaker(&self, node: &Picked) -> Option<Breaker> {
+        let Client { stack, router, .. } = self.client;
+        let uses_breaker = matches!(self.limit, Limit::Within(_))
+            && stack.uses_breakers()
+            && self.left().is_some_and(|left| left >= BREAKER_TIME_MIN);
+        if uses_breaker { stack.breaker(node.address(), router) } else { None }
     }
 
     /// After how long without a response another node is asked too. `None` if that could do harm,
@@ -354,7 +344,16 @@ impl<'a> Attempts<'a> {
             && self.client.stack.batches()
             && matches!(self.limit, Limit::Within(_));
         let message = self.client.message(request, self);
-        raw::unary(self.with_layers(node.clone()), method, message, batches)
+        let breaker = self.breaker(node);
+        let node = node.clone();
+        async move {
+            let permit = breaker.as_ref().map(Breaker::try_acquire).transpose()?;
+            let response = raw::unary(node, method, message, batches).await;
+            if let Some(permit) = permit {
+                permit.record(response.as_ref().map_or_else(verdict, |_| Verdict::Success));
+            }
+            response
+        }
     }
 
     /// Sends one attempt, and a hedge to another node if the first stays silent. Returns the response
@@ -366,7 +365,8 @@ impl<'a> Attempts<'a> {
         request: Bytes,
     ) -> (Picked, AttemptResult) {
         let hedge_delay = self.hedge_delay();
-        let mut first = pin!(self.send(&node, method, request.clone()));
+        let mut attempt = pin!(Some(self.send(&node, method, request.clone())));
+        let mut first = attempt.as_mut().as_pin_mut().expect("it was just stored");
         let Some(silence) = hedge_delay else { return (node, first.await) };
         if let Ok(response) = timeout(silence, &mut first).await {
             return (node, response);
@@ -374,13 +374,13 @@ impl<'a> Attempts<'a> {
         let Some(other) = self.client.pick_hedge_node(&node, self) else {
             return (node, first.await);
         };
-        if silence >= BREAKER_TIME_MIN / 2 {
-            node.record_silence(silence);
-        }
         let mut hedge = Box::pin(self.send(&other, method, request));
         let first = InFlight { node, response: first };
         let second = InFlight { node: other, response: hedge.as_mut() };
-        Box::pin(self.first_decisive_response(first, second, silence)).await
+        let decided = Box::pin(self.first_decisive_response(first, second, silence)).await;
+        // If the first node is still silent, it has exceeded the client's own limit.
+        time_out(|| attempt.set(None));
+        decided
     }
 
     /// The first response that decides the call. If the first response does not, the other node gets

@@ -14,10 +14,8 @@ use tonic::{
 };
 use tower::ServiceExt as _;
 
-use crate::client::{
-    batch::{Answered, Batchable, post},
-    stack::Node,
-};
+use crate::client::batch::{Answered, Batchable, post};
+use quorate_balance::Picked;
 use quorate_proto::{
     Method, Unary as _,
     batching::{PREFIX_BYTES, framed},
@@ -29,7 +27,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Sends an encoded request to a node; in a batch only if `batches`.
 pub(crate) async fn unary(
-    node: Node,
+    node: Picked,
     method: Method,
     request: tonic::Request<Bytes>,
     batches: bool,

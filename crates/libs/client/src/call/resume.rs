@@ -20,10 +20,10 @@ use tonic::{Response, Status, Streaming};
 use crate::{
     Client, Error,
     call::{Attempts, Limit},
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::{Effect, kept::kept};
-use quorate_resilience::layers::BoxFuture;
+use quorate_resilience::BoxFuture;
 
 /// What to do with a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub trait Resume: Clone + Send + Unpin + 'static {
     const ENDS: bool = false;
 
     /// Opens the stream at the request's position.
-    fn open(self, node: Node) -> impl Future<Output = Opened<Self::Response>> + Send;
+    fn open(self, node: Picked) -> impl Future<Output = Opened<Self::Response>> + Send;
 
     /// Called when the stream was opened again.
     fn reopened(&mut self) {}
@@ -316,7 +316,7 @@ async fn connect<Q: Resume>(
             }
         };
         let since = Instant::now();
-        let opening = request.clone().open(Node::Right(node.clone()));
+        let opening = request.clone().open(node.clone());
         let error = match timeout_at(since + client.timeout, opening).await {
             Ok(Ok(response)) => {
                 let cluster = client.history.responded(response.metadata());

@@ -19,7 +19,7 @@ use crate::{
     call::{Limit, Wait},
 };
 use quorate_proto::Unary;
-use quorate_resilience::layers::BoxFuture;
+use quorate_resilience::BoxFuture;
 use quorate_types::Duration;
 
 /// A request whose response is something that the caller must release.

@@ -17,7 +17,7 @@ use tonic::body::Body;
 use crate::{Error, client::batch::Batching};
 use quorate_balance::{CallError, Connect, Connection, Endpoint};
 use quorate_net::Token;
-use quorate_resilience::layers::{BoxError, BoxFuture};
+use quorate_resilience::{BoxError, BoxFuture};
 use quorate_types::Duration;
 
 /// When a new connection shows its credential by itself. Short commands have ended by then.

@@ -1,4 +1,4 @@
-//! The layers of a client's calls: a circuit breaker per node, and a concurrency limit.
+//! What guards a client's calls: a circuit breaker per node, and a concurrency limit.
 //!
 //! | calls | limit | breaker |
 //! |---|---|---|
@@ -12,47 +12,26 @@
 //! elsewhere.
 
 use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{
-            AtomicU64,
-            Ordering::{AcqRel, Acquire, Relaxed},
-        },
-    },
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
 };
 
-use http::HeaderMap;
-use tokio::time::Instant;
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-use tower::util::Either;
 
-use crate::Error;
-use quorate_balance::Picked;
+use crate::{Error, client::router::Router};
 use quorate_resilience::{
-    backoff,
-    circuit_breaker::{self, State, Verdict},
-    concurrency_limit::{self, Ended},
-    hang,
-    layers::{
-        CircuitBreakerHandle, ConcurrencyLimitHandle, GrpcCircuitBreaker, GrpcCircuitBreakerLayer,
-        Outcome,
-        concurrency_limit::{Entry, Permit, sample_of},
-    },
-    retry,
+    Breaker, ConfigError, Limiter, backoff,
+    breaker::{self, Verdict},
+    grpc::NotSent,
+    limiter, retry,
 };
-use quorate_runtime::Clock;
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// Attempts with less time left do not count in the breakers, because a healthy node may not
 /// respond that long during an election.
 pub(crate) const BREAKER_TIME_MIN: Duration = Duration::from_millis(500);
-
-/// After how long without a response a node counts as failing, if another one was asked too.
-pub(crate) fn silence_timeout(silence: Duration) -> Duration {
-    silence.max(BREAKER_TIME_MIN)
-}
 
 /// How long a call with this much time left waits at most for an attempt that ignores the breakers.
 pub(crate) fn breaker_bypass_wait(left: Duration) -> Duration {
@@ -66,19 +45,13 @@ const IN_FLIGHT_MAX: usize = 4_096;
 /// The default maximum number of queued calls.
 const QUEUE_MAX: usize = 65_536;
 
-/// The maximum time in the queue: every call has its own, shorter limit.
-const QUEUE_WAIT_MAX: Duration = Duration::from_hours(24);
-
-/// The chosen node of an attempt, behind its breaker if the call uses one.
-pub(crate) type Node = Either<GrpcCircuitBreaker<Picked>, Picked>;
-
 /// The settings of a client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    pub(crate) circuit_breaker: Option<circuit_breaker::ValidConfig>,
-    pub(crate) concurrency_limit: Option<concurrency_limit::ValidConfig>,
+    pub(crate) circuit_breaker: Option<breaker::Config>,
+    pub(crate) concurrency_limit: Option<limiter::Config>,
     /// `None` disables retries.
-    pub(crate) retry: Option<retry::ValidConfig>,
+    pub(crate) retry: Option<retry::Config>,
     pub(crate) hedge: bool,
     pub(crate) batching: bool,
 }
@@ -86,23 +59,20 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            circuit_breaker: Some(breaker().validate().expect("its settings are in range")),
-            concurrency_limit: Some(limit().validate().expect("its settings are in range")),
-            retry: Some(retry().validate().expect("its settings are in range")),
+            circuit_breaker: Some(breaker()),
+            concurrency_limit: Some(limit()),
+            retry: Some(retry()),
             hedge: true,
             batching: true,
         }
     }
 }
 
-/// Opens after three failures, each of a call that began after the previous one had failed: so a
-/// single restart, which breaks many calls at once, opens no breaker. Failure rates are not used:
-/// the outlier detection handles nodes that fail sometimes, and without rates a success takes no
-/// lock.
-fn breaker() -> circuit_breaker::Config {
-    circuit_breaker::Config {
+/// Opens after three failures in a row. Failure rates are not used: the outlier detection handles
+/// nodes that fail sometimes.
+fn breaker() -> breaker::Config {
+    breaker::Config {
         consecutive_failures: Some(3),
-        bursts_count_once: true,
         failure_rate: None,
         open: backoff::Config {
             base: Duration::from_millis(500),
@@ -110,17 +80,14 @@ fn breaker() -> circuit_breaker::Config {
             jitter: 0.2,
             max: Duration::from_secs(2),
         },
-        probe_timeout: Duration::from_secs(1),
-        ..circuit_breaker::Config::default()
+        probe_successes: 1,
+        ..breaker::Config::default()
     }
 }
 
-fn limit() -> concurrency_limit::Config {
-    concurrency_limit::Config {
-        queue_max: QUEUE_MAX,
-        queue_wait_max: QUEUE_WAIT_MAX,
-        ..concurrency_limit::Config::fixed(IN_FLIGHT_MAX)
-    }
+/// The queue has no time limit, because every call has its own.
+const fn limit() -> limiter::Config {
+    limiter::Config { limit: IN_FLIGHT_MAX, queue_max: QUEUE_MAX, queue_timeout: Duration::MAX }
 }
 
 /// A short backoff, because a cluster elects a leader within a second. A call has as many attempts
@@ -134,54 +101,72 @@ fn retry() -> retry::Config {
     }
 }
 
-/// The layers of a client and its clones.
+/// The breakers, the limit and the switches of a client and its clones.
 #[derive(Debug)]
 pub(crate) struct Stack {
     breakers: Option<Arc<Breakers>>,
-    limit: Option<Arc<Entry>>,
+    limit: Option<Limiter>,
     /// Whether attempts go through the breakers, instead of only avoiding open ones.
     uses_breakers: bool,
-    retry: Option<retry::ValidConfig>,
+    retry: Option<retry::Config>,
     hedges: bool,
     batches: bool,
 }
 
+/// The breakers of all nodes.
+#[derive(Debug)]
+struct Breakers {
+    config: breaker::Config,
+    by_address: Mutex<BTreeMap<Arc<str>, Breaker>>,
+}
+
 impl Stack {
-    pub(crate) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: Settings) -> Result<Self, ConfigError> {
         let Settings { circuit_breaker, concurrency_limit, retry, hedge, batching } = settings;
-        let entry = |config| Entry::new(config, Clock::start(), "this client".to_owned());
-        Self {
-            breakers: circuit_breaker.map(Breakers::new).map(Arc::new),
-            limit: concurrency_limit.map(entry).map(Arc::new),
+        circuit_breaker.iter().try_for_each(breaker::Config::validate)?;
+        retry.iter().try_for_each(retry::Config::validate)?;
+        let breakers = |config| Arc::new(Breakers { config, by_address: Mutex::default() });
+        let limiter = |config| Limiter::new("this client", config);
+        Ok(Self {
+            breakers: circuit_breaker.map(breakers),
+            limit: concurrency_limit.map(limiter).transpose()?,
             uses_breakers: true,
             retry,
             hedges: hedge,
             batches: batching,
+        })
+    }
+
+    /// For calls that make one attempt at one node.
+    pub(crate) const fn without_retries() -> Self {
+        Self {
+            breakers: None,
+            limit: None,
+            uses_breakers: false,
+            retry: None,
+            hedges: false,
+            batches: false,
         }
     }
 
-    /// The layers for renewals, which may use any node.
+    /// For renewals, which may use any node.
     pub(crate) fn for_renewals(&self) -> Self {
         Self {
             breakers: self.breakers.clone(),
-            uses_breakers: false,
-            ..Self::new(Settings {
-                circuit_breaker: None,
-                concurrency_limit: None,
-                batching: false,
-                ..Settings::default()
-            })
+            retry: Some(retry()),
+            hedges: true,
+            ..Self::without_retries()
         }
     }
 
     /// `None` if retries are disabled.
-    pub(crate) const fn retry(&self) -> Option<retry::ValidConfig> {
+    pub(crate) const fn retry(&self) -> Option<retry::Config> {
         self.retry
     }
 
     /// How streams reconnect, and the backoff of calls in general.
-    pub(crate) fn pauses(&self) -> retry::ValidConfig {
-        self.retry.or_else(|| retry().validate().ok()).expect("the default is in range")
+    pub(crate) fn pauses(&self) -> retry::Config {
+        self.retry.unwrap_or_else(retry)
     }
 
     /// Whether attempts go through breakers.
@@ -206,124 +191,59 @@ impl Stack {
     pub(crate) async fn acquire_permit(
         &self,
         give_up_at: Option<Instant>,
-    ) -> Result<Option<Permit>, Error> {
+    ) -> Result<Option<OwnedSemaphorePermit>, Error> {
         let Some(limit) = &self.limit else { return Ok(None) };
-        match limit.enter_until(0, give_up_at).await {
-            Ok(permit) => Ok(Some(permit)),
-            Err(reason) => {
-                let response = limit.answer(reason);
-                Err(Status::from_header_map(response.headers()).expect("a refusal has one").into())
-            }
-        }
+        let left = |at: Instant| at.saturating_duration_since(Instant::now());
+        let permit = limit.acquire_within(give_up_at.map_or(Duration::MAX, left)).await;
+        Ok(Some(permit.map_err(Status::from)?))
     }
 
-    /// A node for one attempt with this much time left. Its breaker may reject the request.
-    pub(crate) fn with_breaker(&self, picked: Picked, left: Option<Duration>) -> Node {
-        let uses_breaker =
-            self.uses_breakers() && left.is_some_and(|left| left >= BREAKER_TIME_MIN);
-        match &self.breakers {
-            Some(breakers) if uses_breaker => {
-                let address = Arc::clone(picked.shared_address());
-                Either::Left(breakers.layer.layer_for(&address, picked))
-            }
-            _ => Either::Right(picked),
+    /// The breaker of a node. A new one removes those of nodes that `router` no longer knows.
+    pub(crate) fn breaker(&self, address: &str, router: &Router) -> Option<Breaker> {
+        let Breakers { config, by_address } = &**self.breakers.as_ref()?;
+        if let Some(breaker) = lock(by_address).get(address) {
+            return Some(breaker.clone());
         }
+        let known = router.addresses();
+        let mut by_address = lock(by_address);
+        by_address.retain(|address, _| known.iter().any(|known| **known == **address));
+        let new = || Breaker::new(address, *config).expect("the settings were checked");
+        Some(by_address.entry(address.into()).or_insert_with(new).clone())
     }
 
     /// The addresses of nodes whose breaker would reject a call now.
     pub(crate) fn refusing(&self) -> Vec<Arc<str>> {
-        self.breakers.as_ref().map(|breakers| breakers.refusing()).unwrap_or_default()
+        let Some(breakers) = &self.breakers else { return Vec::new() };
+        let by_address = lock(&breakers.by_address);
+        let refusing = by_address.iter().filter(|(_, breaker)| breaker.refuses());
+        refusing.map(|(address, _)| Arc::clone(address)).collect()
     }
 
-    pub(crate) fn circuit_breaker(&self) -> Option<CircuitBreakerHandle> {
-        self.breakers.as_ref().map(|breakers| breakers.layer.handle())
-    }
-
-    pub(crate) fn concurrency_limit(&self) -> Option<ConcurrencyLimitHandle> {
-        self.limit.clone().map(ConcurrencyLimitHandle::from)
+    pub(crate) fn concurrency_limit(&self) -> Option<Limiter> {
+        self.limit.clone()
     }
 }
 
-/// Reports the result of an attempt to the concurrency limit. An election shows nothing about the
-/// load, and neither does a short deadline.
-pub(crate) fn release_permit<R>(permit: Option<Permit>, response: &Result<R, Status>) {
-    let Some(permit) = permit else { return };
-    let ended = match response.as_ref().map_or_else(Status::code, |_| Code::Ok) {
-        Code::Unavailable => Ended::Ignored,
-        Code::DeadlineExceeded | Code::Cancelled if permit.age() < BREAKER_TIME_MIN => {
-            Ended::Ignored
+/// What a failed attempt says about its node. A node that gives a reason works, even if it is not
+/// the leader, knows no leader, drains or is overloaded.
+pub(crate) fn verdict(status: &Status) -> Verdict {
+    let has_reason = || status.get_details_error_info().is_some_and(|info| !info.reason.is_empty());
+    match status.code() {
+        _ if NotSent::is_in(status) => Verdict::Neutral,
+        Code::Unimplemented => Verdict::Neutral,
+        // The transport has failed.
+        _ if std::error::Error::source(status).is_some() => Verdict::Failure,
+        Code::Unknown
+        | Code::DeadlineExceeded
+        | Code::Internal
+        | Code::Unavailable
+        | Code::DataLoss
+            if !has_reason() =>
+        {
+            Verdict::Failure
         }
-        code => sample_of(Outcome::Status(code), permit.age()),
-    };
-    permit.end(ended);
-}
-
-/// The breakers of all nodes, by address.
-struct Breakers {
-    layer: GrpcCircuitBreakerLayer,
-    /// The number of state changes of all breakers.
-    changes: Arc<AtomicU64>,
-    /// The value of `changes` at which no breaker rejected calls: until the next change, no check
-    /// is necessary.
-    all_closed_at: AtomicU64,
-}
-
-impl Breakers {
-    fn new(config: circuit_breaker::ValidConfig) -> Self {
-        // A change must not continue after its caller has left.
-        let hang = hang::Config { extends: false, ..hang::Config::default() };
-        let hang = hang.validate().expect("the default limit is in range");
-        let layer = GrpcCircuitBreakerLayer::new(config).hang(hang).judge(classify);
-        let changes = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&changes);
-        layer.handle().observe(move |_, _| {
-            counted.fetch_add(1, AcqRel);
-        });
-        Self { layer, changes, all_closed_at: AtomicU64::new(0) }
+        _ => Verdict::Success,
     }
-
-    fn refusing(&self) -> Vec<Arc<str>> {
-        let changes = self.changes.load(Acquire);
-        if self.all_closed_at.load(Relaxed) == changes {
-            return Vec::new();
-        }
-        let handle = self.layer.handle();
-        let refusing = handle.refusing();
-        // A breaker that is not open can only reject calls after another change.
-        let settled = |state| !matches!(state, State::HalfOpen);
-        if refusing.is_empty() && handle.states().iter().all(|(_, state)| settled(*state)) {
-            self.all_closed_at.store(changes, Relaxed);
-        }
-        refusing
-    }
-}
-
-impl fmt::Debug for Breakers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.layer.fmt(f)
-    }
-}
-
-/// Classifies the result of an attempt for its node's breaker. A node that gives a reason works,
-/// even if it is not the leader, knows no leader, drains or is overloaded.
-fn classify(outcome: Outcome, status: &HeaderMap) -> Verdict {
-    match outcome {
-        Outcome::Cancelled | Outcome::Status(Code::Unimplemented) => Verdict::Neutral,
-        Outcome::Broken => Verdict::Failure,
-        Outcome::Status(
-            Code::Unknown
-            | Code::DeadlineExceeded
-            | Code::Internal
-            | Code::Unavailable
-            | Code::DataLoss,
-        ) if !has_reason(status) => Verdict::Failure,
-        Outcome::Status(_) => Verdict::Success,
-    }
-}
-
-fn has_reason(status: &HeaderMap) -> bool {
-    let info = Status::from_header_map(status).and_then(|status| status.get_details_error_info());
-    info.is_some_and(|info| !info.reason.is_empty())
 }
 
 #[cfg(test)]
@@ -332,35 +252,26 @@ mod tests {
 
     use super::*;
 
-    fn classification_of(status: Status) -> Verdict {
-        let code = status.code();
-        classify(Outcome::Status(code), status.into_http::<()>().headers())
-    }
-
     #[test]
     fn a_node_that_gives_a_reason_lives() {
         for code in [Code::Unavailable, Code::Unknown, Code::Internal, Code::DeadlineExceeded] {
             let details = ErrorDetails::with_error_info("NO_QUORUM", "quorate", []);
             let reported = Status::with_error_details(code, "a sentence", details);
-            assert_eq!(classification_of(reported), Verdict::Success, "{code:?}");
-            assert_eq!(
-                classification_of(Status::new(code, "a sentence")),
-                Verdict::Failure,
-                "{code:?}"
-            );
+            assert_eq!(verdict(&reported), Verdict::Success, "{code:?}");
+            assert_eq!(verdict(&Status::new(code, "a sentence")), Verdict::Failure, "{code:?}");
         }
-        assert_eq!(classification_of(Status::not_found("no")), Verdict::Success);
-        assert_eq!(classification_of(Status::resource_exhausted("full")), Verdict::Success);
-        assert_eq!(classification_of(Status::unimplemented("older")), Verdict::Neutral);
-        let none = HeaderMap::new();
-        assert_eq!(classify(Outcome::Broken, &none), Verdict::Failure);
-        assert_eq!(classify(Outcome::Cancelled, &none), Verdict::Neutral);
+        assert_eq!(verdict(&Status::not_found("no")), Verdict::Success);
+        assert_eq!(verdict(&Status::resource_exhausted("full")), Verdict::Success);
+        assert_eq!(verdict(&Status::unimplemented("older")), Verdict::Neutral);
+        let reset = Status::from_error(std::io::Error::other("connection reset").into());
+        assert_eq!(verdict(&reset), Verdict::Failure);
+        assert_eq!(verdict(&NotSent::status("closed".into(), None)), Verdict::Neutral);
     }
 
     #[test]
     fn renewals_have_neither_limit_nor_switches() {
         let stack = Stack::new(Settings { retry: None, hedge: false, ..Settings::default() });
-        let renewals = stack.for_renewals();
+        let renewals = stack.unwrap().for_renewals();
         assert!(renewals.concurrency_limit().is_none() && !renewals.uses_breakers());
         assert!(renewals.retry().is_some() && renewals.hedges() && !renewals.batches());
         assert!(renewals.breakers.is_some(), "they go around open ones");

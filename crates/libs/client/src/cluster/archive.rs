@@ -6,8 +6,8 @@ use crate::{
         RESPONSE_BYTES_MAX,
         resume::{Disposition, Opened, Resume, Resuming},
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::{
     cluster::v1::{
         FollowLogRequest, FollowLogResponse, cluster_service_client::ClusterServiceClient,
@@ -45,7 +45,7 @@ struct Position(FollowLogRequest);
 impl Resume for Position {
     type Response = FollowLogResponse;
 
-    async fn open(self, node: Node) -> Opened<FollowLogResponse> {
+    async fn open(self, node: Picked) -> Opened<FollowLogResponse> {
         let mut stub =
             ClusterServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
         stub.follow_log(self.0).await

@@ -8,8 +8,8 @@ use tonic::{Request, Streaming, metadata::MetadataValue};
 use crate::{
     Client, Error,
     call::{Attempts, Limit},
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::cluster::v1::{
     SaveSnapshotRequest, SaveSnapshotResponse, cluster_service_client::ClusterServiceClient,
 };
@@ -53,8 +53,7 @@ impl SnapshotParts {
                 request.metadata_mut().insert(quorate_proto::BASE_KEY, value);
             }
             // The stream itself has no deadline, because it may take long.
-            let opened =
-                timeout_at(deadline, stub(Node::Right(node.clone())).save_snapshot(request)).await;
+            let opened = timeout_at(deadline, stub(node.clone()).save_snapshot(request)).await;
             match opened {
                 Ok(Ok(stream)) => return Ok(Self(stream.into_inner())),
                 Ok(Err(status)) => {
@@ -81,6 +80,6 @@ impl SnapshotParts {
     }
 }
 
-fn stub(node: Node) -> ClusterServiceClient<Node> {
+fn stub(node: Picked) -> ClusterServiceClient<Picked> {
     ClusterServiceClient::new(node)
 }

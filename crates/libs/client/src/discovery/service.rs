@@ -10,8 +10,8 @@ use crate::{
         resume::{Disposition, Opened, Resume},
         withdraw::Withdraw,
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::discovery::v1::{
     DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListMaintenanceRequest,
     ListMaintenanceResponse, ListServicesRequest, ListServicesResponse, RegisterRequest,
@@ -189,14 +189,14 @@ impl Discovery {
     }
 }
 
-fn stub(node: Node) -> DiscoveryServiceClient<Node> {
+fn stub(node: Picked) -> DiscoveryServiceClient<Picked> {
     DiscoveryServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Opened<WatchResponse> {
+    async fn open(self, node: Picked) -> Opened<WatchResponse> {
         stub(node).watch(self.request).await
     }
 

@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::Error;
 use quorate_proto::group::v1::Delivery;
-use quorate_resilience::layers::BoxFuture;
+use quorate_resilience::BoxFuture;
 use quorate_types::Duration;
 
 /// How long a dropped fetch of a consumer is kept for its next one.

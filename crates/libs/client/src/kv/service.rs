@@ -8,8 +8,8 @@ use crate::{
         RESPONSE_BYTES_MAX,
         resume::{Disposition, Opened, Resume},
     },
-    client::stack::Node,
 };
+use quorate_balance::Picked;
 use quorate_proto::kv::v1::{
     CompactRequest, CompactResponse, DeleteRangeRequest, DeleteRangeResponse, GetRetentionRequest,
     GetRetentionResponse, GetWriteLimitsRequest, KeyValue, PutRequest, PutResponse, RangeRequest,
@@ -273,7 +273,7 @@ impl Kv {
     }
 }
 
-fn stub(node: Node) -> KvServiceClient<Node> {
+fn stub(node: Picked) -> KvServiceClient<Picked> {
     KvServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
@@ -306,7 +306,7 @@ impl Watching {
 impl Resume for Watching {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Opened<WatchResponse> {
+    async fn open(self, node: Picked) -> Opened<WatchResponse> {
         stub(node).watch(self.request).await
     }
 

@@ -30,7 +30,7 @@ macro_rules! awaited {
     ($request:ty, $method:ident -> $guard:ty) => {
         impl std::future::IntoFuture for $request {
             type Output = Result<$guard, crate::Error>;
-            type IntoFuture = quorate_resilience::layers::BoxFuture<Self::Output>;
+            type IntoFuture = quorate_resilience::BoxFuture<Self::Output>;
 
             fn into_future(self) -> Self::IntoFuture {
                 Box::pin(self.$method())

@@ -10,8 +10,9 @@ use crate::{
         resume::{Disposition, Opened, Resume},
         withdraw::Withdraw,
     },
-    client::{bounded, stack::Node},
+    client::bounded,
 };
+use quorate_balance::Picked;
 use quorate_proto::lock::v1::{
     AcquireRequest, AcquireResponse, BreakRequest, BreakResponse, DescribeRequest,
     DescribeResponse, Holder, ListRequest, ListResponse, Lock, LockEvent, ReleaseRequest,
@@ -158,14 +159,14 @@ impl Withdraw for AcquireRequest {
     }
 }
 
-fn stub(node: Node) -> LockServiceClient<Node> {
+fn stub(node: Picked) -> LockServiceClient<Picked> {
     LockServiceClient::new(node)
 }
 
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Opened<WatchResponse> {
+    async fn open(self, node: Picked) -> Opened<WatchResponse> {
         stub(node).watch(self.request).await
     }
 

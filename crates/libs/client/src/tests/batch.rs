@@ -26,5 +26,5 @@ async fn a_node_without_batches_gets_each_call_once_as_a_unary_one() {
         assert_eq!((ids.len(), BTreeSet::from_iter(&ids).len()), (40 * round, 40 * round));
     }
     assert!(node.script().deadlines.iter().all(|reported| *reported));
-    assert_eq!(client.circuit_breaker().expect("it has some").stats().failures, 0);
+    assert_eq!(client.circuit_breaker(&node.endpoint()).expect("it has one").stats().failures, 0);
 }

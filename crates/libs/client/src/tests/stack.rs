@@ -11,9 +11,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use super::{LIMIT, Node, Turn, put, unavailable, watch};
 use crate::{Client, ClientBuilder, Error};
 use quorate_balance::RoundRobin;
-use quorate_resilience::{
-    backoff, circuit_breaker, concurrency_limit, layers::CircuitBreakerHandle, retry,
-};
+use quorate_resilience::{Breaker, backoff, breaker, limiter, retry};
 use quorate_types::Duration;
 
 /// Longer than any of these tests.
@@ -29,32 +27,29 @@ fn builder(nodes: &[&Node], limit: Duration) -> ClientBuilder {
         .policy(RoundRobin::default())
 }
 
-fn built(builder: ClientBuilder) -> (Client, CircuitBreakerHandle) {
+/// The client, and the breaker of one of its nodes.
+fn built(builder: ClientBuilder, node: &Node) -> (Client, Breaker) {
     let client = builder.build().expect("well formed");
-    let breakers = client.circuit_breaker().expect("it has some");
-    (client, breakers)
+    let breaker = client.circuit_breaker(&node.endpoint()).expect("it has one");
+    (client, breaker)
 }
 
 /// Like the default, but an open breaker stays open.
-fn permanently_open() -> circuit_breaker::ValidConfig {
-    let config = circuit_breaker::Config {
+fn permanently_open() -> breaker::Config {
+    breaker::Config {
         consecutive_failures: Some(3),
-        bursts_count_once: true,
         failure_rate: None,
         open: backoff::Config { base: LONG, factor: 1.0, jitter: 0.0, max: LONG },
-        ..circuit_breaker::Config::default()
-    };
-    config.validate().expect("its settings are in range")
+        ..breaker::Config::default()
+    }
 }
 
-fn thrice() -> retry::ValidConfig {
-    let config = retry::Config { attempts_max: 3, ..retry::Config::default() };
-    config.validate().expect("it works")
+fn thrice() -> retry::Config {
+    retry::Config { attempts_max: 3, ..retry::Config::default() }
 }
 
-fn is_open(breakers: &CircuitBreakerHandle, node: &Node) -> bool {
-    let breaker = breakers.key(&node.endpoint());
-    breaker.is_some_and(|breaker| matches!(breaker.state(), circuit_breaker::State::Open { .. }))
+fn is_open(breaker: &Breaker) -> bool {
+    breaker.state() == breaker::State::Open
 }
 
 fn asked(node: &Node) -> usize {
@@ -115,32 +110,31 @@ fn always(turn: Turn) -> impl Iterator<Item = Turn> {
 async fn a_node_that_is_broken_is_asked_no_more() {
     let (bad, good) = (Node::start(always(broken())).await, Node::start([]).await);
     let builder = builder(&[&bad, &good], LIMIT).circuit_breaker(Some(permanently_open()));
-    let (client, breakers) = built(builder);
-    put_until(&client, || is_open(&breakers, &bad), Some(Code::Internal)).await;
+    let (client, breaker) = built(builder, &bad);
+    put_until(&client, || is_open(&breaker), Some(Code::Internal)).await;
     assert_eq!(asked(&bad), 3);
     for _ in 0..20 {
         put(&client).await.expect("the other one answers");
     }
     assert_eq!(asked(&bad), 3, "while its circuit is open nothing is sent to it");
-    assert_eq!(breakers.stats().refused, 0, "and it is not even chosen");
-    assert!(!is_open(&breakers, &good));
+    assert_eq!(breaker.stats().refused, 0, "and it is not even chosen");
+    assert!(!is_open(&client.circuit_breaker(&good.endpoint()).expect("it has one")));
 }
 
 #[tokio::test]
 async fn a_node_that_is_silent_is_asked_no_more() {
     let (silent, good) = (Node::start(always(Turn::Hang)).await, Node::start([]).await);
-    let one = concurrency_limit::Config::fixed(1).validate().expect("it works");
+    let one = limiter::Config::new(1);
     let builder = builder(&[&silent, &good], Duration::from_secs(2))
         .circuit_breaker(Some(permanently_open()))
         .concurrency_limit(Some(one));
-    let (client, breakers) = built(builder);
+    let (client, breaker) = built(builder, &silent);
     // The other node responds, within the same limit.
-    put_until(&client, || is_open(&breakers, &silent), None).await;
+    put_until(&client, || is_open(&breaker), None).await;
     let before = asked(&silent);
     for _ in 0..20 {
         put(&client).await.expect("the other one answers");
     }
-    // A call that was abandoned early is no evidence against the node.
     assert!(before >= 3, "{before}");
     assert_eq!(asked(&silent), before);
 }
@@ -148,27 +142,27 @@ async fn a_node_that_is_silent_is_asked_no_more() {
 #[tokio::test]
 async fn a_refused_call_waits_for_the_node_and_is_sent_once() {
     let node = Node::start([broken(), broken(), broken()]).await;
-    let (client, breakers) = built(builder(&[&node], LIMIT));
+    let (client, breaker) = built(builder(&[&node], LIMIT), &node);
     for _ in 0..3 {
         put(&client).await.expect_err("it is broken");
     }
     put(&client).await.expect("the probe is answered");
     assert_eq!(asked(&node), 4);
-    let stats = breakers.stats();
+    let stats = breaker.stats();
     assert!(stats.opened == 1 && stats.refused > 0, "{stats:?}");
     assert_eq!(client.retry_stats().sent, 0, "what was refused here was not sent");
-    assert!(!is_open(&breakers, &node));
+    assert!(!is_open(&breaker));
 }
 
 #[tokio::test]
 async fn refused_everywhere_a_call_is_still_sent_before_its_time_is_over() {
     let node = Node::start([]).await;
-    let (client, breakers) = built(builder(&[&node], LIMIT));
+    let (client, breaker) = built(builder(&[&node], LIMIT), &node);
     put(&client).await.expect("now there is a connection");
     let client = client.with_timeout(Duration::from_secs(1));
-    breakers.force_open();
+    breaker.force_open();
     answered(&client).await;
-    assert!(breakers.stats().refused > 0);
+    assert!(breaker.stats().refused > 0);
     node.script().turns.push_back(Turn::Hang);
     let error = put(&client).await.expect_err("it hangs");
     assert_eq!((error.code(), error.outcome_unknown()), (Code::DeadlineExceeded, true));
@@ -179,24 +173,23 @@ async fn refused_everywhere_a_call_is_still_sent_before_its_time_is_over() {
 async fn long_pauses_leave_time_for_the_attempt_that_no_breaker_stops() {
     let node = Node::start([]).await;
     let pauses = retry::Config { base: LONG / 60, max: LONG / 60, ..retry::Config::default() };
-    let builder = builder(&[&node], Duration::from_secs(2))
-        .retry(Some(pauses.validate().expect("its settings are in range")));
-    let (client, breakers) = built(builder);
-    breakers.force_open();
+    let builder = builder(&[&node], Duration::from_secs(2)).retry(Some(pauses));
+    let (client, breaker) = built(builder, &node);
+    breaker.force_open();
     for _ in 0..3 {
         answered(&client).await;
     }
-    assert!(breakers.stats().refused > 0);
+    assert!(breaker.stats().refused > 0);
 }
 
 #[tokio::test]
 async fn what_lives_and_says_why_not_opens_no_circuit() {
     let node = Node::start(always(Turn::Refuse(unavailable("NO_QUORUM", None)))).await;
-    let (client, breakers) = built(builder(&[&node], LIMIT).retry(Some(thrice())));
+    let (client, breaker) = built(builder(&[&node], LIMIT).retry(Some(thrice())), &node);
     for response in put_at_once(&client, 16).await {
         assert_eq!(response.expect_err("there is no leader").reason_name(), "NO_QUORUM");
     }
-    let stats = breakers.stats();
+    let stats = breaker.stats();
     assert_eq!((stats.successes, stats.failures), (48, 0), "{stats:?}");
 }
 
@@ -204,11 +197,11 @@ async fn what_lives_and_says_why_not_opens_no_circuit() {
 async fn connections_that_are_cut_with_many_calls_open_no_circuit() {
     let turns = std::iter::repeat_n(Turn::Hang, 15).chain([Turn::Break]);
     let node = Node::start(turns).await;
-    let (client, breakers) = built(builder(&[&node], LIMIT));
+    let (client, breaker) = built(builder(&[&node], LIMIT), &node);
     for response in put_at_once(&client, 16).await {
         response.expect("it is sent again");
     }
-    let stats = breakers.stats();
+    let stats = breaker.stats();
     assert!(stats.failures >= 16 && stats.opened == 0, "{stats:?}");
 }
 
@@ -220,16 +213,11 @@ async fn without_a_breaker_a_broken_node_is_asked_each_time() {
         put(&client).await.expect_err("it is broken");
     }
     assert_eq!(asked(&node), 10);
-    assert!(client.circuit_breaker().is_none());
+    assert!(client.circuit_breaker(&node.endpoint()).is_none());
 }
 
 fn limited(node: &Node, places: usize, queue_max: usize) -> Client {
-    let config = concurrency_limit::Config {
-        queue_max,
-        queue_wait_max: LONG,
-        ..concurrency_limit::Config::fixed(places)
-    };
-    let config = config.validate().expect("it works");
+    let config = limiter::Config { limit: places, queue_max, queue_timeout: LONG };
     builder(&[node], LIMIT).concurrency_limit(Some(config)).build().expect("well formed")
 }
 
@@ -276,7 +264,7 @@ async fn a_call_waits_for_its_place_within_its_own_limit() {
     assert_eq!((error.reason_name(), error.outcome_unknown()), ("LIMIT_REACHED", false), "{error}");
     first.and(second).expect("they are sent again");
     let stats = client.concurrency_limit().expect("it has one").stats();
-    assert_eq!((stats.expired, stats.in_flight, stats.queued), (1, 0, 0), "{stats:?}");
+    assert_eq!((stats.refused, stats.in_flight, stats.queued), (1, 0, 0), "{stats:?}");
 }
 
 #[tokio::test]

@@ -4,7 +4,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::ConfigError;
 use quorate_types::{Duration, Instant};
 
 fn at(millis: u64) -> Instant {
@@ -12,9 +11,9 @@ fn at(millis: u64) -> Instant {
 }
 
 /// One call per 10 ms.
-fn limiter(burst: u32) -> RateLimiter {
+fn limiter(burst: u32) -> Gcra {
     let config = Config { rate: 100, period: Duration::from_secs(1), burst };
-    RateLimiter::new(config.validate().expect("the settings are valid"))
+    Gcra::new(config).expect("the settings are valid")
 }
 
 #[test]
@@ -37,7 +36,6 @@ fn a_rest_fills_up_the_burst_and_no_more() {
     let limiter = limiter(3);
     assert_eq!(limiter.try_take(3, at(0)), Ok(()));
     assert_eq!((limiter.available(at(29)), limiter.available(at(30))), (2, 3));
-    assert!(!limiter.is_idle(at(29)) && limiter.is_idle(at(30)));
     assert_eq!(limiter.available(at(1_000_000)), 3);
     assert_eq!(limiter.try_take(3, at(1_000_000)), Ok(()));
     assert_eq!(limiter.try_take(1, at(1_000_000)), Err(at(1_000_010)));
@@ -57,24 +55,11 @@ fn several_calls_pass_together_or_not_at_all() {
 fn reservations_are_in_order_and_within_the_bound() {
     let limiter = limiter(1);
     let wait = Duration::from_millis(25);
-    let times: Vec<_> = (0..3)
-        .map(|_| limiter.reserve(1, at(0), wait).expect("it is within the bound").at())
-        .collect();
+    let times: Vec<_> =
+        (0..3).map(|_| limiter.reserve(1, at(0), wait).expect("it is within the bound")).collect();
     assert_eq!(times, [at(0), at(10), at(20)]);
     assert_eq!(limiter.reserve(1, at(0), wait), Err(at(30)));
-    assert_eq!(limiter.reserve(1, at(5), wait).expect("it is within the bound").at(), at(30));
-}
-
-#[test]
-fn a_reservation_given_back_frees_capacity_if_it_was_the_last() {
-    let limiter = limiter(1);
-    let wait = Duration::from_secs(1);
-    let [first, second, third] =
-        [(); 3].map(|()| limiter.reserve(1, at(0), wait).expect("it is within the bound"));
-    assert!(!limiter.cancel(second), "the third has its time by it");
-    assert!(limiter.cancel(third));
-    assert_eq!(limiter.reserve(1, at(0), wait).expect("it is within the bound").at(), at(20));
-    assert_eq!(first.at(), at(0));
+    assert_eq!(limiter.reserve(1, at(5), wait).expect("it is within the bound"), at(30));
 }
 
 #[test]
@@ -87,12 +72,12 @@ fn settings_that_cannot_work_are_refused() {
         (Config { period: Duration::from_secs(86_401), ..default }, "period"),
         (Config { rate: 1_010_000, ..default }, "rate"),
     ] {
-        let refused: ConfigError = config.validate().expect_err(wrong);
+        let refused: ConfigError = Gcra::new(config).expect_err(wrong);
         assert!(refused.to_string().starts_with(wrong), "{refused}");
     }
     let year = Config { rate: 1, period: Duration::from_secs(86_400), burst: 366 };
-    assert!(Config { burst: 367, ..year }.validate().is_err());
-    let limiter = RateLimiter::new(year.validate().expect("the settings are valid"));
+    assert!(Gcra::new(Config { burst: 367, ..year }).is_err());
+    let limiter = Gcra::new(year).expect("the settings are valid");
     let late = Instant::from_nanos(u64::MAX - 1);
     for now in [at(0), late] {
         assert_eq!(limiter.try_take(366, now), Ok(()), "nothing overflows");
@@ -105,24 +90,20 @@ proptest! {
     fn no_time_sees_more_than_its_rate_and_the_burst(
         rate in 1_u32..2_000,
         burst in 1_u32..20,
-        calls in prop::collection::vec((0_u64..20_000_000, 1_u32..4, 0_u64..40, any::<bool>()), 1..150),
+        calls in prop::collection::vec((0_u64..20_000_000, 1_u32..4, 0_u64..40), 1..150),
     ) {
         let period = Duration::from_secs(1);
-        let limiter = RateLimiter::new(Config { rate, period, burst }.validate().expect("the settings are valid"));
+        let limiter = Gcra::new(Config { rate, period, burst }).expect("the settings are valid");
         let (mut now, mut sent) = (Instant::ZERO, Vec::new());
-        for (later, n, wait_ms, keeps) in calls {
+        for (later, n, wait_ms) in calls {
             now = now.after(Duration::from_nanos(later));
             let wait_max = Duration::from_millis(wait_ms);
             let available = limiter.available(now);
             match limiter.reserve(n, now, wait_max) {
                 Ok(reservation) => {
-                    prop_assert!(reservation.at() <= now.after(wait_max));
-                    prop_assert_eq!(reservation.at() <= now, available >= n);
-                    if keeps {
-                        sent.push((reservation.at().max(now), n));
-                    } else {
-                        limiter.cancel(reservation);
-                    }
+                    prop_assert!(reservation <= now.after(wait_max));
+                    prop_assert_eq!(reservation <= now, available >= n);
+                    sent.push((reservation.max(now), n));
                 }
                 Err(again) => {
                     prop_assert!(again > now.after(wait_max));

@@ -1,4 +1,4 @@
-//! Tests of both budgets, by example and against models that keep every event.
+//! Tests of the budget, by example and against a model that keeps every event.
 
 use std::collections::VecDeque;
 
@@ -10,60 +10,12 @@ fn at(millis: u64) -> Instant {
     Instant::ZERO.after(Duration::from_millis(millis))
 }
 
-fn tokens(max: u32, ratio: f64) -> RetryBudget {
-    RetryBudget::new(Config::Tokens(Tokens { max, ratio }).validate().expect("it works"))
-}
-
 fn share(ratio: f64, per_second_min: u32) -> RetryBudget {
-    let share = Share { ratio, per_second_min, ..Share::default() };
-    RetryBudget::new(Config::Share(share).validate().expect("it works"))
+    RetryBudget::new(Config { ratio, per_second_min, ..Config::default() }).expect("it works")
 }
 
 fn withdrawals(budget: &RetryBudget, now: Instant) -> usize {
     (0..100_000).take_while(|_| budget.withdraw(now)).count()
-}
-
-#[test]
-fn tokens_run_out_after_half_of_them_failed_and_come_back_by_successes() {
-    let budget = tokens(10, 0.1);
-    assert_eq!(budget.left(at(0)), 5);
-    for failure in 0..5 {
-        assert!(budget.withdraw(at(0)), "after {failure} failures");
-        budget.failed();
-    }
-    assert!(!budget.withdraw(at(0)), "half is left: nothing is sent again");
-    budget.succeeded();
-    assert!(budget.withdraw(at(0)), "5.1 is more than half");
-    budget.failed();
-    for _ in 0..9 {
-        assert!(!budget.withdraw(at(0)));
-        budget.succeeded();
-    }
-    assert!(!budget.withdraw(at(0)), "5.0");
-    budget.succeeded();
-    assert!(budget.withdraw(at(0)));
-    for _ in 0..1_000 {
-        budget.succeeded();
-    }
-    assert_eq!(budget.left(at(0)), 5, "not more than the maximum");
-    for _ in 0..1_000 {
-        budget.failed();
-    }
-    for _ in 0..50 {
-        assert!(!budget.withdraw(at(0)));
-        budget.succeeded();
-    }
-    assert!(!budget.withdraw(at(0)), "it fell to zero and no lower");
-    budget.succeeded();
-    assert!(budget.withdraw(at(0)));
-}
-
-#[test]
-fn tokens_know_no_time_and_no_retries() {
-    let budget = tokens(10, 0.1);
-    assert_eq!(withdrawals(&budget, at(0)), 100_000, "only failures count");
-    budget.called(at(0));
-    assert!(budget.withdraw(at(1 << 30)));
 }
 
 #[test]
@@ -73,8 +25,6 @@ fn calls_pay_for_their_share_of_retries() {
     for _ in 0..100 {
         budget.called(at(0));
     }
-    budget.failed();
-    budget.succeeded();
     assert_eq!((budget.left(at(0)), withdrawals(&budget, at(0))), (20, 20));
     assert_eq!(budget.left(at(0)), 0);
 }
@@ -105,16 +55,12 @@ fn what_was_paid_in_is_forgotten_after_the_window() {
 #[test]
 fn settings_that_cannot_work_are_refused() {
     let budgets = [
-        (Config::Tokens(Tokens { max: 0, ratio: 0.1 }), "max"),
-        (Config::Tokens(Tokens { max: 1_001, ratio: 0.1 }), "max"),
-        (Config::Tokens(Tokens { max: 10, ratio: 0.0 }), "ratio"),
-        (Config::Tokens(Tokens { max: 10, ratio: f64::NAN }), "ratio"),
-        (Config::Share(Share { ratio: -0.1, ..Share::default() }), "ratio"),
-        (Config::Share(Share { per_second_min: 1_000_001, ..Share::default() }), "per_second_min"),
-        (Config::Share(Share { window: Duration::ZERO, ..Share::default() }), "window"),
+        (Config { ratio: -0.1, ..Config::default() }, "ratio"),
+        (Config { per_second_min: 1_000_001, ..Config::default() }, "per_second_min"),
+        (Config { window: Duration::ZERO, ..Config::default() }, "window"),
     ];
     for (config, wrong) in budgets {
-        let refused = config.validate().expect_err(wrong).to_string();
+        let refused = RetryBudget::new(config).expect_err(wrong).to_string();
         assert!(refused.starts_with(wrong), "{refused}");
     }
 }
@@ -148,8 +94,7 @@ proptest! {
         ),
     ) {
         let budget = share(f64::from(percent) / 100.0, per_second_min);
-        let Kind::Share(window) = &budget.0 else { unreachable!("it is one") };
-        let (deposit, withdrawal, reserve) = (window.deposit, window.withdrawal, window.reserve);
+        let RetryBudget { deposit, withdrawal, reserve, .. } = budget;
         let (mut held, mut now) = (VecDeque::<(u64, i64)>::new(), 0);
         for (pause, event) in events {
             now += pause;
@@ -195,23 +140,6 @@ proptest! {
         // Within one window; the price of a retry is rounded to a thousandth.
         if now < 10_000 {
             prop_assert!(f64::from(retries) <= f64::from(calls * percent) / 100.0 * 1.01 + 1e-9);
-        }
-    }
-
-    #[test]
-    fn tokens_stay_between_zero_and_their_maximum(
-        max in 1_u32..100,
-        ratio in 0.001_f64..1.0,
-        ends in proptest::collection::vec(any::<bool>(), 0..500),
-    ) {
-        let budget = tokens(max, ratio);
-        let Kind::Tokens(bucket) = &budget.0 else { unreachable!("it is one") };
-        for ok in ends {
-            if ok { budget.succeeded() } else { budget.failed() }
-            let tokens = bucket.tokens.load(Relaxed);
-            prop_assert!(tokens <= max * SCALE);
-            prop_assert_eq!(budget.withdraw(at(0)), tokens * 2 > max * SCALE);
-            prop_assert_eq!(budget.left(at(0)) > 0, budget.withdraw(at(0)));
         }
     }
 }

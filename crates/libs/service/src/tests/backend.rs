@@ -62,7 +62,8 @@ impl Backend {
         });
         let routes = Routes::from(Routes::default().into_axum_router().fallback_service(service));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = Server::start(listener, layer.build(&health), routes).unwrap();
+        let server =
+            Server::start(listener, layer.build("backend", &health).unwrap(), routes).unwrap();
         Self { server, health, calls, hangs, running }
     }
 
@@ -73,6 +74,8 @@ impl Backend {
 
 async fn handle(method: &str, messages: Streaming<String>) -> Result<Messages, Status> {
     match method {
+        "FailLater" => return Ok(stream::iter([Err(Status::unavailable("on purpose"))]).boxed()),
+        "Quiet" => return Ok(stream::pending().boxed()),
         "Echo" => return Ok(messages.boxed()),
         "Flood" => return Ok(stream::repeat(Ok("x".repeat(100_000))).boxed()),
         "PanicLater" => return Ok(stream::poll_fn(|_| -> Poll<_> { panic!("on purpose") }).boxed()),
@@ -83,7 +86,7 @@ async fn handle(method: &str, messages: Streaming<String>) -> Result<Messages, S
         "Hang" => pending().await,
         "Slow" => sleep_until(Instant::now() + Duration::from_millis(100)).await,
         "Fail" => return Err(Status::unavailable("on purpose")),
-        "Quota" => return Err(Status::resource_exhausted("on purpose")),
+        "Bug" => return Err(Status::internal("on purpose")),
         "Panic" => panic!("on purpose"),
         _ => {}
     }
@@ -92,10 +95,28 @@ async fn handle(method: &str, messages: Streaming<String>) -> Result<Messages, S
 
 /// A unary call, as a generated client makes it.
 pub(super) async fn call(channel: &Channel, method: &str) -> Result<String, Status> {
+    send(channel, method, Request::new("x".to_owned())).await
+}
+
+/// A unary call with its own timeout.
+pub(super) async fn call_within(
+    channel: &Channel,
+    method: &str,
+    limit: Duration,
+) -> Result<String, Status> {
+    let mut request = Request::new("x".to_owned());
+    request.set_timeout(limit);
+    send(channel, method, request).await
+}
+
+pub(super) async fn send(
+    channel: &Channel,
+    method: &str,
+    request: Request<String>,
+) -> Result<String, Status> {
     let mut client = client::Grpc::new(channel.clone());
     client.ready().await?;
-    let (request, path) =
-        (Request::new("x".to_owned()), format!("/test/{method}").parse().unwrap());
+    let path = format!("/test/{method}").parse().unwrap();
     client.unary(request, path, ProstCodec::default()).await.map(Response::into_inner)
 }
 

@@ -2,6 +2,10 @@
 //! package has the tests with a registry.
 
 mod backend;
+mod breaker;
+mod deadlines;
+mod http_requests;
+mod retries;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -17,7 +21,7 @@ use crate::{
         Check as _, Probe, State, Verdict,
         pb::{HealthCheckRequest, HealthListRequest, health_client::HealthClient},
     },
-    resilience::{circuit_breaker, concurrency_limit},
+    resilience::limiter,
 };
 
 /// The time limit of all conditions.
@@ -35,19 +39,15 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 fn channel(builder: ChannelBuilder, backends: &[&Backend]) -> Channel {
     let addresses = backends.iter().map(|backend| backend.server.address().to_string());
-    builder.resolve(Static::parse(addresses).unwrap())
+    builder.over("prices", Static::parse(addresses).unwrap()).unwrap()
 }
 
-/// A layer that sheds nothing because the machine of the test is busy.
 fn layer() -> ServerLayerBuilder {
-    let never =
-        crate::resilience::load_shed::Config { classes: 1, never_shed: 1, ..Default::default() };
-    ServerLayer::builder().load_shed(never.validate().unwrap())
+    ServerLayer::builder()
 }
 
-fn permits(count: usize, wait: Duration) -> concurrency_limit::ValidConfig {
-    let fixed = concurrency_limit::Config::fixed(count);
-    concurrency_limit::Config { queue_wait_max: wait, ..fixed }.validate().unwrap()
+const fn permits(count: usize, queue_timeout: Duration) -> limiter::Config {
+    limiter::Config { queue_timeout, ..limiter::Config::new(count) }
 }
 
 #[test]
@@ -64,13 +64,15 @@ fn the_types_fit_into_a_struct_that_tasks_share() {
 }
 
 #[tokio::test]
-async fn streams_outlive_the_response_timeout_and_leave_the_permits_to_unary_calls() {
-    let backend = Backend::start(layer().concurrency_limit(permits(2, LIMIT))).await;
-    let builder = Channel::builder().concurrency_limit(permits(2, LIMIT));
+async fn responses_that_have_begun_and_exempt_methods_hold_no_permit_and_do_not_time_out() {
+    let is_upload = |path: &str| path.ends_with("/Upload");
+    let backend =
+        Backend::start(layer().concurrency_limit(permits(2, LIMIT)).exempt(is_upload)).await;
+    let builder = Channel::builder().concurrency_limit(permits(2, LIMIT)).exempt(is_upload);
     let channel = channel(builder.response_timeout(Duration::from_secs(2)), &[&backend]);
     let mut streams = Vec::new();
     for _ in 0..20 {
-        let ((messages, echo), (parts, sum)) = (open(&channel, "Echo"), open(&channel, "Join"));
+        let ((messages, echo), (parts, sum)) = (open(&channel, "Echo"), open(&channel, "Upload"));
         streams.push((messages, echo.await.unwrap().unwrap(), parts, sum));
     }
     eventually("all streams begin", async || backend.calls.load(Relaxed) == 40).await;
@@ -83,6 +85,54 @@ async fn streams_outlive_the_response_timeout_and_leave_the_permits_to_unary_cal
         drop(parts);
         assert_eq!(sum.await.unwrap().unwrap().message().await.unwrap().unwrap(), "late");
     }
+}
+
+#[tokio::test]
+async fn a_limit_of_five_runs_five_however_late_their_requests_arrive() {
+    let backend = Backend::start(layer().concurrency_limit(permits(5, LIMIT))).await;
+    let channel = channel(Channel::builder().response_timeout(LIMIT), &[&backend]);
+    let uploads: Vec<_> = (0..20).map(|_| open(&channel, "Join")).collect();
+    let limit = backend.server.layer().concurrency_limit();
+    eventually("all calls arrive", async || limit.stats().queued == 15).await;
+    // Several messages with pauses between them.
+    let mut ticks = interval(Duration::from_millis(50));
+    for _ in 0..3 {
+        uploads.iter().for_each(|(parts, _)| parts.send("x".into()).unwrap());
+        ticks.tick().await;
+    }
+    assert_eq!(backend.calls.load(Relaxed), 5);
+    let sums: Vec<_> = uploads.into_iter().map(|(_, sum)| sum).collect();
+    for sum in sums {
+        assert_eq!(sum.await.unwrap().unwrap().message().await.unwrap().unwrap(), "xxx");
+    }
+}
+
+#[tokio::test]
+async fn one_collector_describes_each_metric_once_and_names_each_service() {
+    let backend = Backend::start(layer()).await;
+    let prices = channel(Channel::builder(), &[&backend]);
+    let stock = Channel::over("stock", Static::new([]));
+    for method in ["Join", "Fail", "Panic"] {
+        let _ = call(&prices, method).await;
+    }
+    let mut registry = prometheus_client::registry::Registry::default();
+    registry
+        .register_collector(Box::new(backend.server.metrics().channel(&prices).channel(&stock)));
+    let mut page = String::new();
+    prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+    for line in [
+        r#"quorate_client_breaker_open{service="stock"} 0"#,
+        r#"quorate_client_breaker_calls_total{service="prices",result="failure"} 1"#,
+        r#"quorate_client_limit_calls_total{service="prices",result="admitted"} 3"#,
+        r#"quorate_client_retries_total{service="prices"} 0"#,
+        r#"quorate_client_picks_total{target="prices""#,
+        r#"quorate_server_limit_permits{service="backend"} 1024"#,
+        r#"quorate_server_panics_total{service="backend"} 1"#,
+    ] {
+        assert!(page.contains(line), "{line} is not in\n{page}");
+    }
+    let types: Vec<_> = page.lines().filter(|line| line.starts_with("# TYPE")).collect();
+    assert_eq!(types.len(), types.iter().collect::<std::collections::BTreeSet<_>>().len());
 }
 
 #[tokio::test]
@@ -100,67 +150,6 @@ async fn a_server_without_free_permits_answers_health_checks() {
 }
 
 #[tokio::test]
-async fn the_quota_of_one_caller_does_not_lower_the_limit_of_the_server() {
-    let backend = Backend::start(layer()).await;
-    let channel = channel(Channel::builder(), &[&backend]);
-    let limit = || backend.server.layer().concurrency_limit().stats().limit;
-    let before = limit();
-    for _ in 0..100 {
-        assert_eq!(call(&channel, "Quota").await.unwrap_err().code(), Code::ResourceExhausted);
-    }
-    assert_eq!(limit(), before);
-}
-
-#[tokio::test]
-async fn only_a_repeatable_call_is_sent_twice() {
-    let backend = Backend::start(layer()).await;
-    let repeats = Channel::builder().repeatable(|path| path.ends_with("/Fail"));
-    for (builder, attempts) in [(Channel::builder(), 1), (repeats, 4)] {
-        let channel = channel(builder, &[&backend]);
-        assert_eq!(call(&channel, "Fail").await.unwrap_err().code(), Code::Unavailable);
-        assert_eq!(backend.calls.swap(0, Relaxed), attempts);
-    }
-}
-
-#[tokio::test]
-async fn a_hanging_service_opens_the_breaker_and_then_calls_fail_without_a_retry() {
-    let backend = Backend::start(layer()).await;
-    let mut breaker = circuit_breaker::Config { consecutive_failures: None, ..Default::default() };
-    breaker.open.base = LIMIT;
-    let builder = Channel::builder().circuit_breaker(breaker.validate().unwrap());
-    let channel = channel(builder.response_timeout(Duration::from_millis(300)), &[&backend]);
-    channel.balancer().ready().await.unwrap();
-    assert_eq!(channel.run().await.verdict, Verdict::Passing);
-    join_all((0..20).map(|_| call(&channel, "Hang"))).await;
-    let refused = call(&channel, "Join").await.unwrap_err();
-    assert!(refused.message().contains("circuit breaker"), "{refused}");
-    assert_eq!(channel.retry_stats().retries, 0);
-    assert_ne!(channel.run().await.verdict, Verdict::Passing);
-}
-
-#[tokio::test]
-async fn a_long_call_as_the_probe_does_not_keep_the_breaker_half_open() {
-    let backend = Backend::start(layer()).await;
-    let channel = channel(Channel::builder().response_timeout(Duration::MAX), &[&backend]);
-    channel.balancer().ready().await.unwrap();
-    join_all((0..20).map(|_| call(&channel, "Fail"))).await;
-    let is_probed = async || {
-        // A refused call returns at once, and the probe never.
-        let (channel, (sent, mut refused)) = (channel.clone(), tokio::sync::oneshot::channel());
-        tokio::spawn(async move { sent.send(call(&channel, "Hang").await) });
-        timeout(Duration::from_millis(200), &mut refused).await.is_err()
-    };
-    eventually("a probe", is_probed).await;
-    let mut refusals = 0;
-    let mut ticks = interval(Duration::from_millis(100));
-    while call(&channel, "Join").await.is_err() {
-        refusals += 1;
-        ticks.tick().await;
-    }
-    assert!(refusals < 50, "the breaker waited for its first probe");
-}
-
-#[tokio::test]
 async fn the_response_timeout_ejects_a_hanging_endpoint() {
     let backends = [Backend::start(layer()).await, Backend::start(layer()).await];
     backends[0].hangs.store(true, Relaxed);
@@ -174,23 +163,6 @@ async fn the_response_timeout_ejects_a_hanging_endpoint() {
 }
 
 #[tokio::test]
-async fn a_caller_with_a_short_deadline_does_not_shut_out_the_others() {
-    let backend = Backend::start(layer()).await;
-    let channel = channel(Channel::builder(), &[&backend]);
-    call(&channel, "Slow").await.unwrap();
-    for _ in 0..5 {
-        let call_briefly = async || {
-            let due = tokio::time::Instant::now() + Duration::from_millis(15);
-            crate::resilience::layers::Due::at(due).scope(call(&channel, "Slow")).await
-        };
-        assert!(join_all((0..20).map(|_| call_briefly())).await.iter().all(Result::is_err));
-        call(&channel, "Slow").await.unwrap();
-    }
-    assert_eq!(channel.circuit_breaker().stats().opened, 0);
-    assert_eq!(backend.server.layer().concurrency_limit().stats().limit, 1_000);
-}
-
-#[tokio::test]
 async fn a_channel_whose_resolver_has_panicked_fails_its_check() {
     #[derive(Debug)]
     struct Panics(Option<Endpoint>);
@@ -200,7 +172,8 @@ async fn a_channel_whose_resolver_has_panicked_fails_its_check() {
         }
     }
     let backend = Backend::start(layer()).await;
-    let channel = Channel::over(Panics(Endpoint::new(backend.server.address().to_string()).ok()));
+    let channel =
+        Channel::over("prices", Panics(Endpoint::new(backend.server.address().to_string()).ok()));
     call(&channel, "Join").await.unwrap();
     eventually("the check fails", async || channel.run().await.verdict == Verdict::Failing).await;
 }
@@ -276,14 +249,13 @@ async fn a_drain_ends_what_is_left_at_its_timeout_also_for_a_reader_that_stalls(
 
 #[tokio::test]
 async fn a_panic_is_a_status_degrades_the_health_and_frees_its_permit() {
-    let class = |request: &http::Request<_>| {
-        assert!(!request.uri().path().ends_with("/Class"), "on purpose");
-        0
+    let exempt = |path: &str| {
+        assert!(!path.ends_with("/Exempt"), "on purpose");
+        false
     };
-    let backend =
-        Backend::start(layer().concurrency_limit(permits(1, LIMIT)).by_class(class)).await;
+    let backend = Backend::start(layer().concurrency_limit(permits(1, LIMIT)).exempt(exempt)).await;
     let channel = channel(Channel::builder(), &[&backend]);
-    for method in ["Panic", "PanicLater", "Class"] {
+    for method in ["Panic", "PanicLater", "Exempt"] {
         let status = call(&channel, method).await.unwrap_err();
         assert!(
             status.code() == Code::Internal && status.message().contains("panicked"),
@@ -298,7 +270,8 @@ async fn a_panic_is_a_status_degrades_the_health_and_frees_its_permit() {
 #[tokio::test(start_paused = true)]
 async fn an_endless_delay_drains_the_health_but_never_closes() {
     let health = crate::health::Health::new();
-    let layers = [(); 2].map(|()| layer().drain_delay(Duration::MAX).build(&health));
+    let layers =
+        [(); 2].map(|()| layer().drain_delay(Duration::MAX).build("prices", &health).unwrap());
     timeout(LIMIT, layers[1].drain()).await.unwrap_err();
     timeout(LIMIT, layers[1].closing()).await.unwrap_err();
     let report = health.report(Probe::Readiness);

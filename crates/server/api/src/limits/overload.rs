@@ -19,6 +19,10 @@ use std::sync::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::{
+    adaptive::{AdaptiveLimit, Permit},
+    shed::{self, LoadShed},
+};
 use crate::operation::{Class, Kind};
 use quorate_metrics::{Metrics, OverloadReading};
 use quorate_net::{Quota, Resource, Tenant};
@@ -27,24 +31,10 @@ use quorate_proto::{
     refusal,
     status::retry_delay,
 };
-use quorate_resilience::{
-    concurrency_limit::{self, Aimd, Algorithm, CLASSES, Ended},
-    layers::{
-        concurrency_limit::{Entry, Permit},
-        load_shed::LoadShedHandle,
-    },
-    load_shed,
-};
-use quorate_runtime::Clock;
 use quorate_types::Duration;
 
-/// The limit decreases if the mean latency of reads and writes is above this. The value fits
-/// session TTLs of a few seconds and deadlines of a second; a write takes a few milliseconds in a
-/// healthy cluster, and less than this between continents.
-const LATENCY_MAX: Duration = Duration::from_millis(250);
-
 /// The assumed deadline of calls. If a call has a shorter deadline, its latency gets a
-/// proportionally higher weight: the mean latency may be half of the deadline, as [`LATENCY_MAX`]
+/// proportionally higher weight: the mean latency may be half of the deadline, as the limit's target
 /// is half of this. That applies only to a latency that the load has raised, because the caller
 /// chooses the deadline.
 const ASSUMED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,32 +48,12 @@ const BASELINE_CALLS_MAX: usize = 64;
 /// A latency of this many times the baseline counts as raised by load.
 const LOADED_LATENCY_FACTOR: u32 = 2;
 
-/// The limit is multiplied by this after a tenth of a second in which the mean latency was above
-/// [`LATENCY_MAX`] and at least [`LIMIT_MIN`] calls were in flight (not half of the limit, because
-/// calls with short deadlines end early and never fill it). The limit starts at the fixed limit, so
-/// that a burst is admitted as long as it is served quickly, and reaches its minimum within two
-/// seconds.
-const LIMIT_DECREASE_FACTOR: f64 = 0.8;
-
-/// The limit grows by this share in a tenth of a second in which half of it was used without
-/// problems: from the minimum to the maximum in about six seconds.
-const LIMIT_GROWTH: f64 = 0.05;
-
-/// The minimum of the limit. Concurrent writes share an fsync and a replication round, so a low
-/// limit means low throughput; a pause of all calls, such as an election, must not cause that.
-const LIMIT_MIN: usize = 256;
-
 /// How long a runnable task may wait for the CPU. Tens of milliseconds are normal on a busy
 /// machine. This covers load that the limit does not control, such as streams or other processes.
 const DELAY_TARGET: Duration = Duration::from_millis(100);
 
 /// How long the delay must stay above [`DELAY_TARGET`].
 const DELAY_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The percentage of the limit that each class can use: keys leave a part to locks, and lists
-/// leave half to keys. The shares are not lower because the limit only grows if half of it is
-/// used. Calls that keep sessions alive are not limited.
-const CLASS_SHARES_PERCENT: [u32; CLASSES] = [100, 100, 90, 50, 50, 50, 50, 50];
 
 /// How a node limits concurrent calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -171,17 +141,17 @@ pub(crate) struct Slot {
 impl Slot {
     /// Releases the slot without reporting a latency.
     pub(crate) fn ignore(self) {
-        self.permit.into_iter().for_each(|permit| permit.end(Ended::Ignored));
+        self.permit.into_iter().for_each(|permit| permit.end(None));
     }
 }
 
 /// The overload control of a node.
 #[derive(Debug)]
 pub(crate) struct Overload {
-    limit: Arc<Entry>,
+    limit: Arc<AdaptiveLimit>,
     /// Counts the slots of tenants, and those beyond the limit.
     tenants: Arc<Quota>,
-    shed: LoadShedHandle,
+    shed: Arc<LoadShed>,
     reads: BaselineLatency,
     changes: BaselineLatency,
     metrics: Metrics,
@@ -189,37 +159,20 @@ pub(crate) struct Overload {
 
 impl Overload {
     pub(crate) fn new(calls_max: usize, metrics: Metrics) -> Self {
-        let limit = concurrency_limit::Config {
-            algorithm: Algorithm::Aimd(Aimd {
-                latency_max: LATENCY_MAX,
-                backoff: LIMIT_DECREASE_FACTOR,
-                growth: LIMIT_GROWTH,
-                heeded_from: LIMIT_MIN,
-            }),
-            initial: calls_max,
-            min: LIMIT_MIN.min(calls_max),
-            max: calls_max.min(1_000_000),
-            shares: CLASS_SHARES_PERCENT,
-            ..concurrency_limit::Config::default()
-        };
-        let limit =
-            limit.validate().expect("these settings are valid, and a node takes at least a call");
-        let limit = Arc::new(Entry::new(limit, Clock::start(), "this node".to_owned()));
-        let shed = load_shed::Config {
+        let limit = Arc::new(AdaptiveLimit::new(calls_max));
+        let shed = Arc::new(LoadShed::new(shed::Config {
             target: DELAY_TARGET,
             interval: DELAY_INTERVAL,
             classes: 4,
             never_shed: 1,
-        };
-        let shed = LoadShedHandle::new(shed.validate().expect("these settings are valid"));
-        let of = Arc::clone(&limit);
-        let read = shed.clone();
-        metrics.read_overload(move || {
-            let stats = of.stats();
-            OverloadReading {
-                limit: stats.limit,
-                in_flight: stats.in_flight,
-                pressure: read.stats().pressure,
+        }));
+        metrics.read_overload({
+            let limit = Arc::clone(&limit);
+            let shed = Arc::clone(&shed);
+            move || OverloadReading {
+                limit: limit.limit(),
+                in_flight: limit.in_flight(),
+                pressure: shed.pressure(),
             }
         });
         Self {
@@ -236,7 +189,7 @@ impl Overload {
     pub(crate) fn admit_list(&self, tenant: Tenant) -> Result<(), Refusal> {
         let class = Class::Lists;
         let admission = self.check_shedding(class, tenant).and_then(|()| {
-            if self.limit.fits(class as u8) {
+            if self.limit.fits(class) {
                 Ok(())
             } else {
                 self.reject(class, tenant, OverloadCause::Limit)
@@ -267,8 +220,7 @@ impl Overload {
     }
 
     pub(crate) fn acquire_slot(&self, class: Class, tenant: Tenant) -> Result<Slot, OverloadCause> {
-        // If the caller cancels after this time, the call counts as too slow.
-        let permit = self.limit.try_enter(class as u8).map(|permit| permit.weigh_from(LATENCY_MAX));
+        let permit = self.limit.try_acquire(class);
         if permit.is_none() {
             self.reject(class, tenant, OverloadCause::Limit)?;
         }
@@ -288,7 +240,7 @@ impl Overload {
     ) {
         let Some(slot) = slot.permit else { return };
         if was_rejected {
-            return slot.end(Ended::Ignored);
+            return slot.end(None);
         }
         let baseline = if kind == Kind::Read { &self.reads } else { &self.changes };
         let latency = slot.age();
@@ -301,9 +253,7 @@ impl Overload {
         let allowed = allowed.filter(|_| latency > LOADED_LATENCY_FACTOR * baseline.get());
         let effective_timeout = allowed
             .map_or(ASSUMED_TIMEOUT, |allowed| allowed.clamp(ASSUMED_TIMEOUT_MIN, ASSUMED_TIMEOUT));
-        slot.end(Ended::Answered(
-            latency.mul_f64(ASSUMED_TIMEOUT.div_duration_f64(effective_timeout)),
-        ));
+        slot.end(Some(latency.mul_f64(ASSUMED_TIMEOUT.div_duration_f64(effective_timeout))));
     }
 
     fn check_shedding(&self, class: Class, tenant: Tenant) -> Result<(), OverloadCause> {
@@ -321,8 +271,7 @@ impl Overload {
         tenant: Tenant,
         why: OverloadCause,
     ) -> Result<(), OverloadCause> {
-        if self.tenants.taken() > 0 && self.tenants.is_crowded_out(tenant, self.limit.stats().limit)
-        {
+        if self.tenants.taken() > 0 && self.tenants.is_crowded_out(tenant, self.limit.limit()) {
             return Ok(());
         }
         Err(self.refused(class, why))
@@ -339,6 +288,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::limits::adaptive::{LATENCY_MAX, LIMIT_MIN};
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -349,7 +299,7 @@ mod tests {
     /// Reports a high delay until this many tenths of a class are shed.
     async fn stand(overload: &Overload, pressure: u32) {
         for _ in 0..5_000 {
-            if overload.shed.stats().pressure >= pressure {
+            if overload.shed.pressure() >= pressure {
                 return;
             }
             advance(MS).await;
@@ -434,12 +384,10 @@ mod tests {
                 let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
                 let slots: Vec<_> = std::iter::from_fn(slot).take(count).collect();
                 advance(100 * MS).await;
-                slots
-                    .into_iter()
-                    .for_each(|slot| slot.permit.unwrap().end(Ended::Answered(latency)));
+                slots.into_iter().for_each(|slot| slot.permit.unwrap().end(Some(latency)));
             }
         };
-        let limit = || overload.limit.stats().limit;
+        let limit = || overload.limit.limit();
         assert_eq!(limit(), 4_096, "at the start");
         end_all(LIMIT_MIN - 1, 30, 300 * MS).await;
         assert_eq!(limit(), 4_096, "slow, but few");
@@ -450,7 +398,7 @@ mod tests {
         end_all(4_096, 80, 200 * MS).await;
         assert_eq!(limit(), 4_096, "soon enough again");
         let few = Overload::new(3, Metrics::new());
-        assert_eq!(few.limit.stats().limit, 3, "never more than the fixed limit");
+        assert_eq!(few.limit.limit(), 3, "never more than the fixed limit");
     }
 
     #[tokio::test(start_paused = true)]
@@ -463,7 +411,7 @@ mod tests {
                 advance(span).await;
                 drop(slots);
             }
-            overload.limit.stats().limit
+            overload.limit.limit()
         };
         assert_eq!(give_up_after(LATENCY_MAX - MS).await, 4_096);
         assert!(give_up_after(LATENCY_MAX + MS).await < 3_000);
@@ -483,7 +431,7 @@ mod tests {
             slots.into_iter().for_each(leave);
             advance(100 * MS).await;
         }
-        overload.limit.stats().limit
+        overload.limit.limit()
     }
 
     #[tokio::test(start_paused = true)]
@@ -520,7 +468,7 @@ mod tests {
             drop(slow);
             quick.into_iter().for_each(|slot| overload.leave(slot, Kind::Change, false, None));
         }
-        assert_eq!(overload.limit.stats().limit, 4_096);
+        assert_eq!(overload.limit.limit(), 4_096);
     }
 
     #[tokio::test(start_paused = true)]

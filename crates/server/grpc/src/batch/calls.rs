@@ -22,7 +22,7 @@ use quorate_proto::{
     command::v1::Reason,
     refusal,
 };
-use quorate_resilience::layers::code_in;
+use quorate_resilience::grpc::code_in;
 use quorate_types::Duration;
 
 /// What the calls of a stream have in common.

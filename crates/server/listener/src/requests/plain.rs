@@ -21,7 +21,7 @@ use quorate_proto::{
     refusal,
     status::{code, to_refusal},
 };
-use quorate_resilience::layers::{BoxFuture, timeout_in};
+use quorate_resilience::{BoxFuture, grpc::timeout_in};
 
 /// Answers an authenticated call whose body has arrived.
 pub type Serve = fn(Arc<Api>, Call, Request<Bytes>) -> BoxFuture<Result<Response<Bytes>, Refusal>>;

@@ -1,6 +1,6 @@
 //! The rate limit of outgoing snapshots. It reads no clock and never waits.
 
-use quorate_resilience::rate_limit::{Config, RateLimiter};
+use quorate_resilience::rate_limit::{Config, Gcra};
 use quorate_types::{Duration, Instant};
 
 /// What the limiter counts as one call, in bytes.
@@ -12,7 +12,7 @@ const BURST_BYTES_MIN: u64 = 256 << 10;
 
 /// Limits the average number of bytes per second; `None` for no limit.
 #[derive(Debug)]
-pub(crate) struct SnapshotPace(Option<RateLimiter>);
+pub(crate) struct SnapshotPace(Option<Gcra>);
 
 impl SnapshotPace {
     /// Allows `rate` bytes per second; 0 for no limit.
@@ -27,7 +27,7 @@ impl SnapshotPace {
             period: Duration::from_nanos((UNIT_BYTES * 1_000_000_000).div_ceil(rate).max(1_000)),
             burst: u32::try_from(burst).unwrap_or(u32::MAX),
         };
-        Self(Some(RateLimiter::new(config.validate().expect("the period is above the minimum"))))
+        Self(Some(Gcra::new(config).expect("the period is above the minimum")))
     }
 
     /// Takes a chunk of `bytes` and returns how long to wait before sending it.
@@ -36,7 +36,7 @@ impl SnapshotPace {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES as usize)).unwrap_or(u32::MAX);
         let units = units.min(limiter.config().burst);
         let reserved = limiter.reserve(units, now, Duration::MAX);
-        reserved.expect("it is at most a burst, and any wait is allowed").at().since(now)
+        reserved.expect("it is at most a burst, and any wait is allowed").since(now)
     }
 }
 

@@ -24,6 +24,7 @@ use super::{
     listing::{Listing, Listings},
     records::{self, Transport},
 };
+use crate::tasks::Tasks;
 use quorate_api::Api;
 use quorate_listener::Gate;
 use quorate_net::{Connection, Incoming, ListenOptions};
@@ -32,7 +33,6 @@ use quorate_proto::{
     discovery::v1::ResolveRequest,
 };
 use quorate_replica::{Handle, awaits_repair};
-use quorate_resilience::layers::scope::Scope;
 use quorate_runtime::{boxed, tcp::TcpListener};
 use quorate_state_machine::View;
 use quorate_types::{Duration, Rng};
@@ -125,7 +125,7 @@ impl DnsSockets {
         gate: Gate,
         node: Handle,
         api: Arc<Api>,
-        tasks: &Scope,
+        tasks: &Tasks,
     ) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
         let permits = Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX));
@@ -140,7 +140,7 @@ impl DnsSockets {
 }
 
 impl Dns {
-    async fn serve_udp(self: Arc<Self>) -> ! {
+    async fn serve_udp(self: Arc<Self>) {
         let mut waiting = JoinSet::new();
         loop {
             let mut query = Vec::with_capacity(QUERY_BYTES_MAX);

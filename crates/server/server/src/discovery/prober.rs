@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PIECE_BYTES_MAX: usize = 512 << 10;
 
 /// Probes the share of the node that is registered as `instance_id`, as long as it is polled.
-pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: ProbeTargets) -> ! {
+pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: ProbeTargets) {
     let own_id = xxh3_64(instance_id.as_bytes());
     let probes = Probes::new(node.clone(), targets);
     let mut shares = Shares::default();

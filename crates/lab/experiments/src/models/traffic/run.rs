@@ -10,15 +10,15 @@ use crate::models::parameters::instant;
 use crate::recorder::{Ended, Recorder, list};
 use quorate_client::balance::{
     Endpoint, LeastRequests, Policy, Random,
+    outlier::{self, ConsecutiveFailures, Detector, Tally},
     policy::{self, Candidates, PickInfo},
 };
 use quorate_resilience::{
-    deadline::{self, Deadline},
-    outlier::{self, ConsecutiveFailures, Detector, Tally},
-    retry_budget::{self, RetryBudget, Share},
+    Deadline,
+    retry_budget::{self, RetryBudget},
 };
 use quorate_timeline::Event;
-use quorate_types::{Duration, Rng};
+use quorate_types::{Duration, Instant, Rng};
 
 const CALLERS: u64 = 1;
 const GATEWAY: u64 = 2;
@@ -33,7 +33,7 @@ struct Attempt {
     /// When the caller stops waiting.
     timeout: u64,
     /// What the backend knows of that.
-    deadline: Deadline,
+    deadline: Instant,
 }
 
 struct Backend {
@@ -122,10 +122,9 @@ impl<'a> Run<'a> {
             consecutive_failures: (threshold > 0).then_some(failures),
             ..outlier::Config::off()
         };
-        let mut detector = Detector::new(outliers.validate().expect("it is in range"), instant(0));
+        let mut detector = Detector::new(outliers, instant(0)).expect("it is in range");
         let ratio = model.retry_budget_percent as f64 / 100.0;
-        let budget =
-            retry_budget::Config::Share(Share { ratio, per_second_min: 0, ..Default::default() });
+        let budget = retry_budget::Config { ratio, per_second_min: 0, ..Default::default() };
         let backend = |number| Backend {
             id: GATEWAY + number,
             name: format!("backend {number}"),
@@ -141,7 +140,7 @@ impl<'a> Run<'a> {
             rng: Rng::new(model.seed),
             backends: (1..=model.backends).map(backend).collect(),
             detector,
-            budget: RetryBudget::new(budget.validate().expect("it is in range")),
+            budget: RetryBudget::new(budget).expect("it is in range"),
             calls: Vec::new(),
             attempts: VecDeque::new(),
             interval: Interval::default(),
@@ -223,10 +222,9 @@ impl<'a> Run<'a> {
         let backend = self.pick();
         let timeout = now + self.model.timeout_ms;
         let deadline = if self.model.propagate_deadline {
-            Deadline::at(instant(timeout))
-                .propagated(instant(now), deadline::Config::default().margin)
+            instant(timeout).before(Deadline::margin(Duration::from_millis(self.model.timeout_ms)))
         } else {
-            Deadline::NEVER
+            Instant::FAR
         };
         let attempt = Attempt { call, backend, timeout, deadline };
         self.calls[call].attempts += 1;
@@ -256,7 +254,7 @@ impl<'a> Run<'a> {
         while backend.working.is_none()
             && let Some(attempt) = backend.queue.pop_front()
         {
-            if attempt.deadline.has_passed(instant(now)) {
+            if attempt.deadline <= instant(now) {
                 self.scene.first("expired", "A backend skips a request whose deadline has passed.");
                 continue;
             }

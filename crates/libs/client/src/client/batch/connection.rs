@@ -25,7 +25,10 @@ use quorate_proto::{
     group::v1::ExtendRequest,
     kv::v1::{DeleteRangeRequest, RangeRequest},
 };
-use quorate_resilience::layers::{BoxError, BoxFuture, Due, timeout_in};
+use quorate_resilience::{
+    BoxError, BoxFuture,
+    grpc::{set_timeout, timeout_in},
+};
 use quorate_types::{Duration, lock};
 
 /// How long a stream takes calls.
@@ -171,7 +174,8 @@ impl Connection for BatchingConnection {
                 Outcome::Unknown(status) => Err(CallError::Broken(Box::new(status))),
                 Outcome::NotBegun => {
                     if let Some(deadline) = deadline {
-                        Due::at(deadline).write_timeout(request.headers_mut());
+                        let left = deadline.saturating_duration_since(Instant::now());
+                        set_timeout(request.headers_mut(), left);
                     }
                     inner.call(request).await
                 }

@@ -33,7 +33,7 @@ use quorate_proto::{
     batching::{CALLS_MAX, PREFIX_BYTES},
     status::to_refusal,
 };
-use quorate_resilience::layers::{BoxFuture, code_of};
+use quorate_resilience::{BoxFuture, grpc::code_of};
 use quorate_types::{Duration, lock};
 
 /// The number of the field `ExchangeRequest.calls`.

@@ -18,7 +18,7 @@ use quorate_proto::{
     refusal,
     status::{from_refusal, to_refusal},
 };
-use quorate_resilience::layers::BoxFuture;
+use quorate_resilience::BoxFuture;
 use quorate_types::Duration;
 
 /// The size of the largest response that the callers accept.

@@ -11,7 +11,7 @@ use std::{
 
 use crate::auth::recent::Recent;
 use quorate_net::network_of;
-use quorate_resilience::rate_limit::{Config, RateLimiter};
+use quorate_resilience::rate_limit::{Config, Gcra};
 use quorate_types::{Duration, Instant, lock};
 
 /// Microseconds per second, and in a burst: of all callers, of each kind of connection from an address
@@ -40,8 +40,8 @@ pub(super) struct Sender {
 #[derive(Debug)]
 struct Record {
     /// The shares of its connections that have not failed, and of those that have.
-    shares: [RateLimiter; 2],
-    loan: RateLimiter,
+    shares: [Gcra; 2],
+    loan: Gcra,
 }
 
 /// For each address, its limits and the time of its last failure.
@@ -49,15 +49,15 @@ type Records = Recent<Option<IpAddr>, (Arc<Record>, Instant)>;
 
 #[derive(Debug)]
 pub(super) struct Limits {
-    budget: RateLimiter,
+    budget: Gcra,
     records: Mutex<Records>,
 }
 
-pub(super) fn limiter(config: Config) -> RateLimiter {
-    RateLimiter::new(config.validate().expect("the constants are valid"))
+pub(super) fn limiter(config: Config) -> Gcra {
+    Gcra::new(config).expect("the constants are valid")
 }
 
-fn per_second(limit: (u32, u32)) -> RateLimiter {
+fn per_second(limit: (u32, u32)) -> Gcra {
     let (rate, burst) = limit;
     limiter(Config { rate, period: Duration::from_secs(1), burst })
 }
@@ -85,7 +85,7 @@ impl Limits {
     /// Counts the processor time of checks that have identified no user.
     pub(super) fn count(&self, sender: Sender, micros: u32, now: Instant) {
         // A token may take more than is left, which later ones then wait for.
-        let take = |limiter: &RateLimiter, (_, burst): (u32, u32)| {
+        let take = |limiter: &Gcra, (_, burst): (u32, u32)| {
             let _beyond_any_wait = limiter.reserve(micros.min(burst), now, RECORD_TTL);
         };
         take(&self.budget, BUDGET);

@@ -25,7 +25,7 @@ use quorate_proto::{
     command::v1::{ReportIssuerKeys, command::Op},
 };
 use quorate_replica::Handle;
-use quorate_resilience::rate_limit::{Config, RateLimiter};
+use quorate_resilience::rate_limit::{Config, Gcra};
 use quorate_runtime::Clock;
 use quorate_state_machine::{IssuerRow, REFRESH_ERROR_BYTES_MAX};
 use quorate_types::{Duration, backoff, lock};
@@ -95,7 +95,7 @@ struct Schedule {
     /// The issuer's revision when the last refresh began.
     revision: u64,
     is_demanded: bool,
-    demands: RateLimiter,
+    demands: Gcra,
 }
 
 impl Default for Schedule {

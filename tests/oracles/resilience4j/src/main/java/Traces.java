@@ -13,10 +13,10 @@ import java.util.Random;
 import java.util.concurrent.TimeUnit;
 
 /**
- * Drives resilience4j's circuit breaker, with a window of time and slow calls, through generated
+ * Drives resilience4j's circuit breaker, with a window of time, through generated
  * traces in virtual time, and writes what it did to a file: a line for the figures of a breaker,
- * then one for each call, with the pause before it, how long it took and how it ended, the state
- * after it and, while that is closed, the calls in the window, the failed and the slow ones.
+ * then one for each call, with the pause before it, how long it took and how it ended, and the
+ * state after it.
  * `breaker_window.rs` reads that.
  */
 public final class Traces {
@@ -60,24 +60,20 @@ public final class Traces {
     int window = 1 + random.nextInt(10);
     int minimum = 1 + random.nextInt(20);
     int failures = 5 + random.nextInt(96);
-    int slowAfter = 1 + random.nextInt(300);
-    int slow = 5 + random.nextInt(96);
     int open = 1 + random.nextInt(5_000);
-    int failing = random.nextInt(61);
+    int failing = random.nextInt(81);
     int pausing = 5 + random.nextInt(56);
     var clock = new Hands();
     var config =
         CircuitBreakerConfig.custom()
             .slidingWindow(window, minimum, SlidingWindowType.TIME_BASED)
             .failureRateThreshold(failures)
-            .slowCallDurationThreshold(Duration.ofMillis(slowAfter))
-            .slowCallRateThreshold(slow)
             .waitDurationInOpenState(Duration.ofMillis(open))
             .permittedNumberOfCallsInHalfOpenState(1)
             .clock(clock)
             .build();
     var breaker = CircuitBreaker.of("traced", config);
-    told.printf("breaker %d %d %d %d %d %d\n", window, minimum, failures, slowAfter, slow, open);
+    told.printf("breaker %d %d %d %d\n", window, minimum, failures, open);
     for (int step = 0; step < STEPS; step++) {
       int pause = random.nextInt(100) < pausing ? random.nextInt(2_500) : 0;
       int took = random.nextInt(400);
@@ -96,12 +92,6 @@ public final class Traces {
       }
       String ended = !permitted ? "refused" : fails ? "error" : "ok";
       told.printf("%d %d %s %s", pause, took, ended, breaker.getState().name().toLowerCase());
-      if (breaker.getState() == CircuitBreaker.State.CLOSED) {
-        var held = breaker.getMetrics();
-        told.printf(
-            " %d %d %d",
-            held.getNumberOfBufferedCalls(), held.getNumberOfFailedCalls(), held.getNumberOfSlowCalls());
-      }
       told.print('\n');
     }
   }
