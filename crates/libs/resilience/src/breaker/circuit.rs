@@ -9,6 +9,9 @@ use quorate_types::{Duration, Instant, Rng};
 /// When to retry while a probe is in flight: most probes have their result by then.
 const PROBE_RETRY_AFTER: Duration = Duration::from_millis(100);
 
+/// Overlapping calls that fail within this time are one failure in a row: a restart has broken them.
+const TOGETHER: Duration = Duration::from_millis(500);
+
 /// What a call says about its service. [`Permit`](super::Permit) has an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -107,14 +110,22 @@ struct Probe {
 /// The results since the breaker has closed.
 #[derive(Debug, Default)]
 struct Counts {
-    consecutive_failures: u32,
-    /// Calls from this ticket on began after the last consecutive failure.
-    after_failure: u64,
+    /// `None` after a success.
+    row: Option<Row>,
     /// The seconds of the window that had calls, oldest first.
     window: VecDeque<Second>,
     /// The sums over the window.
     calls: u64,
     failures: u64,
+}
+
+/// The failures in a row.
+#[derive(Clone, Copy, Debug)]
+struct Row {
+    failures: u32,
+    last_failure: Instant,
+    /// Calls from this ticket on began after the last failure.
+    next_ticket: u64,
 }
 
 #[derive(Debug)]
@@ -193,7 +204,7 @@ impl Circuit {
         let has_failed = verdict == Verdict::Failure;
         let reason = match &mut self.phase {
             Phase::Closed(counts) => {
-                counts.add_to_row(has_failed, &ticket, self.next_ticket);
+                counts.add_to_row(has_failed, &ticket, self.next_ticket, now);
                 counts.add_to_window(has_failed, self.config.window_seconds, now);
                 counts.reason_to_open(&self.config)?
             }
@@ -242,13 +253,21 @@ impl Circuit {
 }
 
 impl Counts {
-    const fn add_to_row(&mut self, has_failed: bool, ticket: &Ticket, next_ticket: u64) {
-        if !has_failed {
-            self.consecutive_failures = 0;
-        } else if self.consecutive_failures == 0 || ticket.number >= self.after_failure {
-            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-            self.after_failure = next_ticket;
-        }
+    fn add_to_row(&mut self, has_failed: bool, ticket: &Ticket, next_ticket: u64, now: Instant) {
+        let failures = match self.row {
+            _ if !has_failed => {
+                self.row = None;
+                return;
+            }
+            Some(row)
+                if ticket.number < row.next_ticket && now.since(row.last_failure) < TOGETHER =>
+            {
+                return;
+            }
+            Some(row) => row.failures.saturating_add(1),
+            None => 1,
+        };
+        self.row = Some(Row { failures, last_failure: now, next_ticket });
     }
 
     fn add_to_window(&mut self, has_failed: bool, window_seconds: u32, now: Instant) {
@@ -273,7 +292,8 @@ impl Counts {
     }
 
     fn reason_to_open(&self, config: &Config) -> Option<String> {
-        let Self { consecutive_failures, calls, failures, .. } = *self;
+        let Self { row, calls, failures, .. } = *self;
+        let consecutive_failures = row.map_or(0, |row| row.failures);
         if config.consecutive_failures.is_some_and(|most| consecutive_failures >= most) {
             return Some(format!("{consecutive_failures} calls in a row failed"));
         }

@@ -14,9 +14,8 @@ use quorate_types::Duration;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
-    /// Opens after this many failures in a row; `None` disables the rule. Only a call that began
-    /// after the previous failure adds to the row, so one restart that breaks many calls counts
-    /// once. Default 5.
+    /// Opens after this many failures in a row; `None` disables the rule. Overlapping calls that
+    /// fail within half a second count once, as after a restart. Default 5.
     pub consecutive_failures: Option<u32>,
     /// Opens if this percentage of the calls in the window failed; `None` disables the rule.
     /// Default 50.

@@ -65,6 +65,16 @@ fn calls_that_fail_together_count_once_in_a_row() {
 }
 
 #[test]
+fn overlapping_calls_that_time_out_one_after_another_each_count() {
+    let mut circuit = circuit(in_a_row(5));
+    let calls: Vec<_> = (0..10).map(|second| circuit.try_acquire(at(second * 1_000))).collect();
+    let opening = (10..).zip(calls).find_map(|(second, ticket)| {
+        circuit.record(ticket.unwrap(), Failure, at(second * 1_000)).map(|_| second)
+    });
+    assert_eq!(opening, Some(14));
+}
+
+#[test]
 fn a_rate_of_failures_in_the_window_opens_it() {
     let config = Config { failure_rate: Some(50), minimum_calls: 4, ..quiet() };
     let mut circuit = circuit(config);
