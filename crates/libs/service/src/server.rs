@@ -28,6 +28,10 @@ use tonic::{
 use crate::{Drained, Error, Metrics, ServerLayer, faults::FailOnDrop};
 use quorate_client::Client;
 
+/// A connection ends if more calls are cancelled before the server has read them (CVE-2023-44487).
+/// A caller that drops a few dozen calls exceeds h2's default of 20, and would lose its other calls.
+const CANCELLED_UNREAD_CALLS_MAX: usize = 1_024;
+
 /// A running gRPC server with a [`ServerLayer`] and `grpc.health.v1`. Dropping it without a
 /// [drain](Self::drain) closes its connections at once.
 ///
@@ -60,7 +64,8 @@ impl Server {
         Self::start_with(transport::Server::builder(), listener, layer, routes)
     }
 
-    /// As [`start`](Self::start), with your settings of tonic's server, such as TLS.
+    /// As [`start`](Self::start), with your settings of tonic's server, such as TLS. Only
+    /// `http2_max_pending_accept_reset_streams` is always 1,024.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -81,6 +86,8 @@ impl Server {
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true)).map_ok(move |stream| {
             Connection { stream, aborted: Box::pin(aborted.clone().cancelled_owned()) }
         });
+        let settings =
+            settings.http2_max_pending_accept_reset_streams(Some(CANCELLED_UNREAD_CALLS_MAX));
         let server = settings.layer(layer.clone()).add_routes(routes);
         let serving = server.serve_with_incoming_shutdown(incoming, layer.closing());
         let reason = format!("the server on {address} has stopped");

@@ -7,7 +7,12 @@ mod deadlines;
 mod http_requests;
 mod retries;
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tokio::time::{interval, timeout};
@@ -105,6 +110,44 @@ async fn a_limit_of_five_runs_five_however_late_their_requests_arrive() {
     for sum in sums {
         assert_eq!(sum.await.unwrap().unwrap().message().await.unwrap().unwrap(), "xxx");
     }
+}
+
+#[tokio::test]
+async fn a_connection_outlives_many_calls_that_are_cancelled_at_once() {
+    // The types of frames, from RFC 9113.
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u8::try_from(payload.len()).unwrap();
+        [&[0, 0, length, kind, flags][..], &stream.to_be_bytes(), payload].concat()
+    };
+    let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat();
+    for stream in (1..200).step_by(2) {
+        // POST http://a/, and CANCEL.
+        sent.extend(frame(HEADERS, 4, stream, b"\x83\x86\x84\x01\x01a"));
+        sent.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
+    }
+    sent.extend(frame(PING, 0, 0, &[0; 8]));
+
+    let backend = Backend::start(layer()).await;
+    let mut connection = TcpStream::connect(backend.server.address()).unwrap();
+    connection.set_read_timeout(Some(LIMIT)).unwrap();
+    connection.write_all(&sent).unwrap();
+    let answer = tokio::task::spawn_blocking(move || {
+        loop {
+            let mut head = [0; 9];
+            connection.read_exact(&mut head).unwrap();
+            let [_, high, low, kind, ..] = head;
+            if [PING, GOAWAY].contains(&kind) {
+                return kind;
+            }
+            connection.read_exact(&mut vec![0; u16::from_be_bytes([high, low]).into()]).unwrap();
+        }
+    });
+    assert_eq!(answer.await.unwrap(), PING);
 }
 
 #[tokio::test]
