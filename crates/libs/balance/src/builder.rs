@@ -1,6 +1,6 @@
 //! The builder of a balancer.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use tonic::{metadata::MetadataMap, service::Interceptor};
 use tower::discover::Discover;
@@ -17,6 +17,9 @@ use quorate_resilience::{
 /// If the share of serving endpoints that are not ejected is below this, ejections are ignored.
 /// (Envoy's default.)
 const PANIC_THRESHOLD_DEFAULT: f64 = 0.5;
+
+/// With gRPC's 120 s, calls would fail for minutes after a backend has returned.
+const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 impl Balancer {
     /// Creates a builder.
@@ -40,10 +43,11 @@ pub struct BalancerBuilder {
 
 impl Default for BalancerBuilder {
     fn default() -> Self {
+        let backoff = backoff::Config { max: RECONNECT_PAUSE_MAX, ..backoff::Config::default() };
         let options = Options {
             policy: Arc::new(LeastRequests),
             connect: Arc::new(Http2Connector::new()),
-            backoff: Backoff::default(),
+            backoff: Backoff::new(backoff).expect("it is valid"),
             outlier: outlier::Config::default(),
             panic_threshold: PANIC_THRESHOLD_DEFAULT,
             slow_start: None,
@@ -69,8 +73,8 @@ impl BalancerBuilder {
         self
     }
 
-    /// Sets the pauses between attempts to connect to an endpoint. Default as in gRPC: 1 s,
-    /// multiplied by 1.6 each time, at most 120 s.
+    /// Sets the pauses between attempts to connect to an endpoint. Default: 1 s, multiplied by 1.6
+    /// each time, at most 5 s.
     ///
     /// # Errors
     /// The first invalid field.

@@ -40,6 +40,19 @@ async fn a_young_connection_that_worked_is_opened_again_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backend_is_called_soon_after_a_long_outage() {
+    let fleet = Fleet::of(1);
+    let balance = round_robin(&fleet);
+    for minutes in 5..10 {
+        fleet.kill(0);
+        sleep_until(Instant::now() + Duration::from_mins(minutes)).await;
+        fleet.revive(0);
+        sleep_until(Instant::now() + Duration::from_secs(7)).await;
+        fleet.call(&balance).await.expect("it has reconnected");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_instance_that_registers_again_does_not_wait_for_its_back_off_or_ejection() {
     let fleet = Fleet::of(2);
     let balance = round_robin(&fleet);
