@@ -3,13 +3,17 @@
 //! The status is in the headers of a response without a body, or in the trailers after the body.
 //! The HTTP status alone does not show failures.
 
-use std::{error::Error, iter::successors};
+use std::{error::Error, iter::successors, time::Duration};
 
 use http::{HeaderMap, Response, StatusCode};
 use tonic::{Code, Status};
 
 use super::NotSent;
 use crate::{Deadline, breaker::Verdict, deadline::RESOLUTION, is_timing_out};
+
+/// Each hop ends a call a little before its deadline. An earlier DEADLINE_EXCEEDED comes from a limit
+/// of the server, and is an error like any other.
+const EXPIRY_MARGIN_MAX: Duration = Duration::from_millis(100);
 
 /// How a call ended.
 ///
@@ -62,7 +66,7 @@ impl Outcome {
     pub fn with_deadline(self, deadline: Option<Deadline>) -> Self {
         let Some(deadline) = deadline else { return self };
         let has_expired = match self {
-            Self::Status(Code::DeadlineExceeded) => true,
+            Self::Status(Code::DeadlineExceeded) => deadline.left() < EXPIRY_MARGIN_MAX,
             // tonic's server reports an expiry as CANCELLED, and others reset the stream.
             Self::Status(Code::Cancelled) | Self::Broken | Self::Cancelled => {
                 deadline.left() < RESOLUTION
@@ -129,7 +133,7 @@ pub fn code_of<B>(response: &Response<B>) -> Option<Code> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Duration, Instant};
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -138,12 +142,17 @@ mod tests {
         let second = Duration::from_secs(1);
         let own = Some(Deadline::after(second));
         let inherited = Some(Deadline::inherited(Instant::now() + second));
-        let forms = [Outcome::Status(Code::Cancelled), Outcome::Broken, Outcome::Cancelled];
+        let forms = [
+            Outcome::Status(Code::DeadlineExceeded),
+            Outcome::Status(Code::Cancelled),
+            Outcome::Broken,
+            Outcome::Cancelled,
+        ];
         for outcome in forms {
             assert_eq!(outcome.with_deadline(own), outcome, "it is too early for an expiry");
         }
         tokio::time::advance(second).await;
-        for outcome in forms.into_iter().chain([Outcome::Status(Code::DeadlineExceeded)]) {
+        for outcome in forms {
             assert_eq!(outcome.with_deadline(own), Outcome::TimedOut);
             assert_eq!(outcome.with_deadline(inherited), Outcome::Cancelled);
             assert_eq!(outcome.with_deadline(None), outcome);
