@@ -25,7 +25,7 @@ use tower::{Layer, Service};
 use crate::ServerLayer;
 use quorate_resilience::{
     BoxError, BoxFuture, Deadline,
-    grpc::{HEALTH_PATH_PREFIX, Held, timeout_in},
+    grpc::{HEALTH_PATH_PREFIX, Held, code_in, timeout_in},
 };
 use quorate_runtime::{catch_panic, catch_panic_async};
 
@@ -85,11 +85,19 @@ where
                 }
             };
             match handled {
+                Ok(Ok(response)) if !call.is_grpc && is_unknown_method(&response) => {
+                    Ok(call.response(call.not_found()))
+                }
                 Ok(response) => Ok(response?.map(|body| Body::new(Followed::new(body, call)))),
                 Err(status) => Ok(call.response(status)),
             }
         })
     }
+}
+
+/// Whether this is tonic's answer to a path that it does not serve. Its HTTP status is 200.
+fn is_unknown_method<B>(response: &Response<B>) -> bool {
+    response.status() == StatusCode::OK && code_in(response.headers()) == Some(Code::Unimplemented)
 }
 
 /// A call in flight.
@@ -161,6 +169,10 @@ impl Call {
         ))
     }
 
+    fn not_found(&self) -> Status {
+        Status::not_found(format!("{} has no such page", self.layer.service()))
+    }
+
     fn panicked(&self) -> Status {
         self.layer.0.lifecycle.faults.record_panic();
         let service = self.layer.service();
@@ -174,6 +186,7 @@ impl Call {
         }
         let mut response = Response::new(Body::new(format!("{}\n", status.message())));
         *response.status_mut() = match status.code() {
+            Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,

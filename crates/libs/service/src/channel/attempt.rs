@@ -39,11 +39,15 @@ impl Shared {
             leaves_window_at: None,
         };
         let needs_permit = !call.is_exempt && !request.uri().path().starts_with(HEALTH_PATH_PREFIX);
-        let _permit = if needs_permit { Some(self.limiter.acquire().await?) } else { None };
+        // A timeout counts against the service, so the queue leaves it at least half of the time.
+        let own_limit = call.response_deadline.filter(|deadline| deadline.is_own());
+        let wait_max = own_limit.map_or(Duration::MAX, |deadline| deadline.left() / 2);
+        let _permit =
+            if needs_permit { Some(self.limiter.acquire_within(wait_max).await?) } else { None };
         if let Some(deadline) = call.deadline {
             set_timeout(request.headers_mut(), deadline.left());
         }
-        let response = match self.balancer.clone().oneshot(request).await {
+        let mut response = match self.balancer.clone().oneshot(request).await {
             Ok(response) => response,
             Err(error) => {
                 report.record(Outcome::of_error(&error));
@@ -52,6 +56,12 @@ impl Shared {
         };
         if let Some(code) = code_of(&response) {
             report.record(Outcome::Status(code));
+            if code_in(response.headers()).is_none() {
+                let message = format!("{} answered with HTTP {}", self.service, response.status());
+                Status::new(code, message)
+                    .add_header(response.headers_mut())
+                    .expect("it has no details");
+            }
             return Ok(Ok(response));
         }
         report.responded(Duration::from_secs(self.settings.breaker.window_seconds.into()));

@@ -111,7 +111,7 @@ impl ChannelBuilder {
     }
 
     /// Limits the calls whose response has not begun. Default: 1,024, and as many in a queue for at
-    /// most 1 s.
+    /// most 1 s. A call waits at most half of a time limit that this process has set.
     pub const fn concurrency_limit(mut self, config: limiter::Config) -> Self {
         self.limit = config;
         self

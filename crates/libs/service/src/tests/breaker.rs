@@ -151,3 +151,14 @@ async fn the_end_of_a_quiet_stream_that_is_older_than_the_window_is_neutral() {
     let stats = channel.circuit_breaker().stats();
     assert_eq!((stats.failures, stats.neutral), (0, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_leaves_the_service_half_of_a_time_limit() {
+    let builder = Channel::builder().concurrency_limit(permits(1, LIMIT));
+    let channel = channel(builder.response_timeout(SHORT), &[]);
+    let _busy = channel.concurrency_limit().acquire().await.unwrap();
+    let began = Instant::now();
+    let refused = call(&channel, "Join").await.unwrap_err();
+    assert_eq!((refused.code(), began.elapsed()), (Code::ResourceExhausted, SHORT / 2));
+    assert_eq!(channel.circuit_breaker().stats().failures, 0);
+}

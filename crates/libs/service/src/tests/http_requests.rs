@@ -4,13 +4,15 @@ use std::{future::pending, io, time::Duration};
 
 use axum::{Router, body::Body, routing::get};
 use futures_util::stream;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
 
-use super::{layer, permits};
-use crate::{ServerLayer, ServerLayerBuilder, health::Health};
+use super::{backend::call, layer, permits};
+use crate::{
+    Channel, Routes, Server, ServerLayer, ServerLayerBuilder, balance::Static, health::Health,
+};
 
 fn routes(builder: ServerLayerBuilder) -> (Router, ServerLayer) {
     let layer = builder.build("shop", &Health::new()).unwrap();
@@ -53,4 +55,21 @@ async fn a_call_that_a_drain_ends_is_503() {
     let (routes, layer) = routes(layer());
     let (ended, drained) = tokio::join!(page(&routes, "/hang"), layer.drain());
     assert_eq!((ended.status().as_u16(), drained.unwrap().ended), (503, 1));
+}
+
+#[tokio::test]
+async fn a_page_that_a_grpc_server_lacks_is_404() {
+    let grpc = Routes::default().into_axum_router().layer(ServerLayer::new("shop", &Health::new()));
+    assert_eq!(page(&grpc, "/readyz").await.status(), 404);
+}
+
+#[tokio::test]
+async fn the_error_of_a_proxy_names_the_service() {
+    let proxy = Routes::from(Router::new().fallback(async || StatusCode::SERVICE_UNAVAILABLE));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = Server::start(listener, ServerLayer::new("proxy", &Health::new()), proxy).unwrap();
+    let channel = Channel::over("prices", Static::parse([server.address().to_string()]).unwrap());
+    let error = call(&channel, "Join").await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::Unavailable);
+    assert_eq!(error.message(), "prices answered with HTTP 503 Service Unavailable");
 }
