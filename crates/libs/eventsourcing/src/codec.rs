@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_proto::event::v1::RecordedEvent;
 use serde::{
     Deserializer, Serialize,
-    de::{self, DeserializeOwned, Visitor, value::Error as Unsupported},
+    de::{self, DeserializeOwned, IgnoredAny, Visitor, value::Error as Unsupported},
     forward_to_deserialize_any, ser,
 };
 use serde_ignored::Path;
@@ -58,15 +58,25 @@ pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<Decod
     text.push(b':');
     text.extend_from_slice(data);
     text.push(b'}');
-    parse(&text)
+    parse(&text).or_else(|error| without_any_field(&kind, data).ok_or(error))
+}
+
+/// Reads a variant that has no fields in this program, but has got some in newer code.
+fn without_any_field<E: DeserializeOwned>(kind: &str, data: &[u8]) -> Option<Decoded<E>> {
+    let event = serde_json::from_str(kind).ok()?;
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(data).ok()?;
+    Some(Decoded { event, ignored_fields: fields.into_keys().collect() })
 }
 
 fn parse<E: DeserializeOwned>(json: &[u8]) -> Result<Decoded<E>, Error> {
     let mut reader = serde_json::Deserializer::from_slice(json);
     let mut ignored_fields = Vec::new();
     let note = |path: Path<'_>| ignored_fields.push(keys_of(&path).join("."));
-    let event = serde_ignored::deserialize(&mut reader, note)?;
-    reader.end()?;
+    let event = match serde_ignored::deserialize(&mut reader, note) {
+        Ok(event) => reader.end().map(|()| event)?,
+        // `serde_ignored` fails at a map whose keys are floats. The guide names that shape.
+        Err(_) => serde_json::from_slice(json)?,
+    };
     Ok(Decoded { event, ignored_fields })
 }
 
@@ -213,6 +223,32 @@ mod tests {
         }
         let closed = decode::<Later>(&recorded(&Event::Closed)).expect("it has a default");
         assert_eq!(closed.event, Later::Closed { reason: String::new() });
+
+        for (data, unknown) in [("{}", ""), (r#"{"reason": "fraud"}"#, "reason")] {
+            let newer = RecordedEvent { data: Some(data.into()), ..recorded(&Event::Closed) };
+            let Decoded { event, ignored_fields } = decode::<Event>(&newer).expect("it is known");
+            assert_eq!((event, &*ignored_fields.concat()), (Event::Closed, unknown));
+        }
+    }
+
+    #[test]
+    fn a_map_can_have_floats_as_keys() {
+        #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+        #[serde(from = "f64")]
+        struct Price(u64);
+        impl From<f64> for Price {
+            fn from(price: f64) -> Self {
+                Self(price.to_bits())
+            }
+        }
+        #[derive(Debug, PartialEq, Deserialize)]
+        enum Market {
+            Quoted(BTreeMap<Price, u8>),
+        }
+        let data = Some(r#"{"1.5": 2}"#.into());
+        let stored = RecordedEvent { r#type: "Quoted".into(), data, ..RecordedEvent::default() };
+        let decoded = decode::<Market>(&stored).expect("it fits");
+        assert_eq!(decoded.event, Market::Quoted([(1.5.into(), 2)].into()));
     }
 
     #[test]
