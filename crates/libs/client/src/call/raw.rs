@@ -1,7 +1,7 @@
 //! Unary calls with encoded messages. All methods share their compiled code, and all attempts of a call
 //! share one encoded request.
 //!
-//! Each is an HTTP request. The connection may send it in a batch instead, below all layers.
+//! Each is an HTTP request. The connection may send it in a batch instead.
 
 use bytes::{Buf as _, Bytes};
 use http::Response;

@@ -93,7 +93,8 @@ async fn a_call_that_was_never_sent_is_neutral_and_its_error_names_the_service()
     let backend = Backend::start(layer()).await;
     let full = connected(Channel::builder().concurrency_limit(permits(1, LIMIT)), &backend).await;
     let _busy = full.concurrency_limit().acquire().await.unwrap();
-    let error = call_within(&full, "Join", SHORT).await.unwrap_err();
+    let inherited = Deadline::inherited(Instant::now() + SHORT);
+    let error = inherited.scope(call(&full, "Join")).await.unwrap_err();
     assert!(error.message().starts_with("the call to prices was not sent within"), "{error}");
     assert_eq!((full.circuit_breaker().stats().failures, backend.calls.load(Relaxed)), (0, 0));
 }
