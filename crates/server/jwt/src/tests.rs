@@ -89,6 +89,8 @@ fn a_wrong_token_is_refused_with_its_own_reason() {
         (headed(json!({"alg": "HS256", "kid": kid})), "the algorithm \"HS256\""),
         (headed(json!({"alg": "RS256", "kid": kid})), "the algorithm RS256, but key"),
         (headed(json!({"alg": "ES256", "crit": ["x"], "x": 1})), "`crit`"),
+        (headed(json!({"alg": "ES256", "typ": "logout+jwt"})), "is no access token"),
+        (headed(json!({"alg": "ES256", "typ": "application/DPoP+JWT"})), "is no access token"),
         (stranger.sign(&valid), "no key"),
         (stranger.sign_with_header(&json!({"alg": "ES256", "kid": kid}), &valid), "no key"),
         (stranger.sign_with_header(&json!({"alg": "ES256", "jwk": own_key}), &valid), "no key"),
@@ -100,6 +102,9 @@ fn a_wrong_token_is_refused_with_its_own_reason() {
     }
     for token in [
         headed(json!({"alg": "ES256"})),
+        headed(json!({"alg": "ES256", "typ": "JWT"})),
+        headed(json!({"alg": "ES256", "typ": "at+jwt"})),
+        headed(json!({"alg": "ES256", "typ": "application/at+JWT"})),
         with(json!({"aud": ["other", AUDIENCE], "nbf": 31, "exp": 1.5})),
         with(json!({"exp": u64::MAX})),
     ] {

@@ -56,6 +56,13 @@ fn object(part: &[u8]) -> Option<Value> {
     serde_json::from_slice(&json).ok().filter(Value::is_object)
 }
 
+/// Whether the header `typ` marks a token that is no login, such as a notice of a logout (RFC 8725,
+/// 3.11). It is a media type, so its case and the prefix `application/` do not matter.
+fn has_another_purpose(kind: &str) -> bool {
+    let kind = kind.to_ascii_lowercase();
+    kind.ends_with("+jwt") && kind.trim_start_matches("application/") != "at+jwt"
+}
+
 /// A token's claims about its caller. Do not trust them before the signature is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
@@ -105,6 +112,10 @@ impl<'a> Jwt<'a> {
         };
         if header.get("crit").is_some() {
             return Err(refused("has the header `crit`, and no extension is supported"));
+        }
+        let kind = header["typ"].as_str().unwrap_or_default();
+        if has_another_purpose(kind) {
+            return Err(refused(format_args!("is no access token, but a {}", quoted(kind))));
         }
         Ok(Self { text, algorithm, header, claims: object(claims)? })
     }
