@@ -2,7 +2,8 @@
 //!
 //! The attempts of an address take turns, so it has at most one place in the queue for a thread. An attempt
 //! counts before its hash starts, so neither parallel nor cancelled calls pass the limit. A right password
-//! is remembered, because etcd's Go client logs in again for each stream.
+//! is remembered, because etcd's Go client logs in again for each stream. So is the last wrong one: a
+//! client that repeats it guesses nothing, and must not lock out the others at its address.
 
 use std::{
     net::IpAddr,
@@ -35,7 +36,7 @@ const USER_LIMIT: GuessLimit = GuessLimit { burst: 10, cost: Duration::from_secs
 /// The limit of an address for all users together.
 const ADDRESS_LIMIT: GuessLimit = GuessLimit { burst: 30, cost: Duration::from_secs(1) };
 
-/// How many counts of guesses, and how many right passwords a node remembers.
+/// How many counts of guesses, and how many right and wrong passwords a node remembers.
 const COUNTS_MAX: usize = 16_384;
 const REMEMBERED_MAX: usize = 8_192;
 
@@ -85,6 +86,8 @@ pub(crate) struct Passwords {
     /// When each count is back at zero.
     guesses: Mutex<Recent<Counter, Instant>>,
     remembered: Mutex<Recent<[u8; 32], DerivedKey>>,
+    /// The fingerprint of the last wrong password of an address for a user.
+    last_wrong: Mutex<Recent<Counter, [u8; 32]>>,
 }
 
 impl Passwords {
@@ -96,6 +99,7 @@ impl Passwords {
             turns: WeakMap::default(),
             guesses: Mutex::new(Recent::new(COUNTS_MAX)),
             remembered: Mutex::new(Recent::new(REMEMBERED_MAX)),
+            last_wrong: Mutex::new(Recent::new(REMEMBERED_MAX)),
         })
     }
 
@@ -118,8 +122,8 @@ impl Passwords {
     ) -> Result<Option<DerivedKey>, Refusal> {
         let from = from.map(network_of);
         let turn = self.turn(from).await;
-        let name_hash = xxh3_64(user.as_bytes());
-        let counters = [Counter::User { from, name_hash }, Counter::Address { from }];
+        let of_user = Counter::User { from, name_hash: xxh3_64(user.as_bytes()) };
+        let counters = [of_user, Counter::Address { from }];
         self.admit(&counters)?;
         let stored = stored.unwrap_or(&self.decoy).clone();
         let fingerprint = password::fingerprint(text.as_bytes(), &stored);
@@ -127,12 +131,16 @@ impl Passwords {
         if remembered.is_some() {
             return Ok(remembered);
         }
+        if lock(&self.last_wrong).get(&of_user).is_some_and(|(last, _)| *last == fingerprint) {
+            return Ok(None);
+        }
         self.charge(&counters);
         let passwords = Arc::clone(self);
         let text = text.to_owned();
         let check = move || {
             let key = DerivedKey::of(text.as_bytes(), &stored);
             if !key.matches(&stored) {
+                lock(&passwords.last_wrong).insert(of_user, fingerprint, 1);
                 return None;
             }
             passwords.refund(&counters);
@@ -222,8 +230,8 @@ mod tests {
             assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
         }
         for user in ["ada", "unknown", "other"] {
-            for _ in 0..10 {
-                assert_eq!(attempt("10.0.0.1", user, "guess").await, Some(false));
+            for guess in ["one", "two"].repeat(5) {
+                assert_eq!(attempt("10.0.0.1", user, guess).await, Some(false));
             }
             assert_eq!(attempt("10.0.0.1", user, "right").await, None, "{user}");
         }
@@ -231,5 +239,22 @@ mod tests {
         assert_eq!(attempt("10.0.0.2", "ada", "right").await, Some(true));
         tokio::time::advance(USER_LIMIT.cost).await;
         assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_wrong_password_locks_nobody_out() {
+        let passwords =
+            Passwords::new(PasswordOptions { iterations: 1, token_ttl: Duration::ZERO });
+        let is_right = async |user: &str, text: &str, stored: Option<&PasswordHash>| {
+            passwords.check(None, user, text, stored).await.expect("it is not limited").is_some()
+        };
+        let stored = passwords.hash(None, "new").await.unwrap();
+        for _ in 0..50 {
+            assert!(!is_right("ada", "old", Some(&stored)).await);
+            assert!(!is_right("unknown", "old", None).await);
+            assert!(is_right("ada", "new", Some(&stored)).await);
+        }
+        let changed_back = passwords.hash(None, "old").await.unwrap();
+        assert!(is_right("ada", "old", Some(&changed_back)).await);
     }
 }
