@@ -118,8 +118,8 @@ impl Code {
     pub(crate) const fn cause(self) -> Option<&'static str> {
         Some(match self {
             Self::GROUP_MAX_SIZE_REACHED => {
-                "the group has 1000 members or 1 MiB of metadata or assignments, or the node has \
-                 10000 groups or 64 MiB of them"
+                "the group has 1 MiB of members with their subscriptions, or of assignments, or \
+                 the node has 10000 groups or 64 MiB of them"
             }
             Self::INVALID_COMMIT_OFFSET_SIZE => {
                 "the commit has over 10000 offsets, the group offsets in 2048 topics or 2 MiB of \

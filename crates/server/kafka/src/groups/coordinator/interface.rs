@@ -84,7 +84,7 @@ pub enum Rejection {
     InconsistentProtocol,
     /// The session timeout is out of bounds.
     InvalidSessionTimeout,
-    /// The group would have too many members or bytes.
+    /// The group would have too many bytes.
     GroupFull,
 }
 

@@ -12,11 +12,10 @@ use super::{
 use quorate_proto::kafka::v1::{Group, SaveGroupRequest};
 use quorate_types::{Duration, Instant, Rng};
 
-/// The members of a group, including ids that were given out and not used yet.
-const MEMBERS_MAX: usize = 1_000;
 /// The assignors of a member.
 const PROTOCOLS_MAX: usize = 16;
-/// The bytes of a group's members with their metadata; their assignments may have as many again.
+/// The stored bytes of a group's members with their metadata; their assignments may have as many
+/// again. By default, Kafka stores this much for both together.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 const SESSION_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(1_800);
@@ -137,7 +136,7 @@ impl Coordinator {
     /// Roughly the memory of its members.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.members_bytes() + self.assigned_bytes()
+        self.members_bytes(Member::bytes) + self.assigned_bytes()
     }
 
     /// Refuses later requests that add more than this to [`Coordinator::bytes`].
@@ -145,8 +144,8 @@ impl Coordinator {
         self.growth_max = bytes;
     }
 
-    fn members_bytes(&self) -> usize {
-        self.members.values().map(Member::bytes).sum::<usize>() + self.offered.len() * ENTRY_BYTES
+    fn members_bytes(&self, size: fn(&Member) -> usize) -> usize {
+        self.members.values().map(size).sum::<usize>() + self.offered.len() * ENTRY_BYTES
     }
 
     fn assigned_bytes(&self) -> usize {
@@ -174,7 +173,7 @@ impl Coordinator {
         let kind = join.protocol_type.clone();
         let can_skip_assignment = join.can_skip_assignment;
         let mut member = Member::new(id.clone(), join, now);
-        self.check_size(&member, former.as_ref(), is_offered)?;
+        self.check_size(&member, former.as_ref())?;
         if offers {
             self.offered.insert(id.clone(), member.expires);
             return Err(Rejection::MemberIdRequired(id));
@@ -248,16 +247,13 @@ impl Coordinator {
         if fits { Ok(()) } else { Err(Rejection::InconsistentProtocol) }
     }
 
-    fn check_size(
-        &self,
-        member: &Member,
-        former: Option<&String>,
-        is_offered: bool,
-    ) -> Result<(), Rejection> {
-        let growth = member.bytes().saturating_sub(former.map_or(0, |id| self.members[id].bytes()));
-        let added = usize::from(former.is_none() && !is_offered);
-        let fits = self.members.len() + self.offered.len() + added <= MEMBERS_MAX
-            && growth <= self.growth_max.min(GROUP_BYTES_MAX.saturating_sub(self.members_bytes()));
+    fn check_size(&self, member: &Member, former: Option<&String>) -> Result<(), Rejection> {
+        let growth = |size: fn(&Member) -> usize| {
+            size(member).saturating_sub(former.map_or(0, |id| size(&self.members[id])))
+        };
+        let storable = GROUP_BYTES_MAX.saturating_sub(self.members_bytes(Member::stored_bytes));
+        let fits =
+            growth(Member::bytes) <= self.growth_max && growth(Member::stored_bytes) <= storable;
         if fits { Ok(()) } else { Err(Rejection::GroupFull) }
     }
 

@@ -9,6 +9,9 @@ use quorate_types::{Duration, Instant};
 /// The bytes charged for a member, an assignor or an unused member id, beside their text.
 pub(super) const ENTRY_BYTES: usize = 256;
 
+/// The tags, lengths and timeouts of a stored member.
+const ENCODING_BYTES: usize = 40;
+
 #[derive(Debug)]
 pub(super) struct Member {
     /// Its stored form. The metadata is that of the chosen assignor.
@@ -52,12 +55,22 @@ impl Member {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
     }
 
-    /// Its size without its assignment.
+    /// Its memory without its assignment.
     pub(super) fn bytes(&self) -> usize {
-        let pb::Member { member_id, instance_id, client_id, client_host, .. } = &self.stored;
-        let names = member_id.len() + instance_id.as_ref().map_or(0, String::len);
         let protocols =
             self.protocols.iter().map(|(name, metadata)| ENTRY_BYTES + name.len() + metadata.len());
-        ENTRY_BYTES + names + client_id.len() + client_host.len() + protocols.sum::<usize>()
+        ENTRY_BYTES + self.names_bytes() + protocols.sum::<usize>()
+    }
+
+    /// The most that is stored of it without its assignment: only one assignor's metadata is.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let metadata = self.protocols.iter().map(|(_, metadata)| metadata.len()).max();
+        ENCODING_BYTES + self.names_bytes() + metadata.unwrap_or(0)
+    }
+
+    fn names_bytes(&self) -> usize {
+        let pb::Member { member_id, instance_id, client_id, client_host, .. } = &self.stored;
+        let ids = member_id.len() + instance_id.as_ref().map_or(0, String::len);
+        ids + client_id.len() + client_host.len()
     }
 }

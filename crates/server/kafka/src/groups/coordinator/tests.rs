@@ -282,13 +282,27 @@ fn members_bytes_and_sessions_are_bounded() {
     let protocols = vec![("range".to_owned(), vec![0; 1 << 20].into())];
     assert_eq!(rig.ask(Input::Join(Join { protocols, ..join("a", "") })), FULL);
     let asking = Input::Join(Join { asks_for_id: true, ..join("a", "") });
-    assert_eq!((0..2_000).position(|_| rig.ask(asking.clone()) == FULL), Some(1_000));
+    assert_eq!((0..5_000).position(|_| rig.ask(asking.clone()) == FULL), Some(4_096));
 
     let (mut rig, [a]) = Rig::stable([join("a", "")]);
     rig.coordinator.limit_growth(0);
     assert_eq!(rig.ask(Input::Join(join("b", ""))), FULL);
     let again = rig.send(Input::Join(join("a", &a)));
     assert_eq!(rig.joined(again).generation, 2);
+}
+
+#[test]
+fn groups_that_kafka_stores_by_default_are_not_full() {
+    // 24 consumers of 600 topics, and 2,000 of one. Default clients offer two assignors.
+    for (members, subscription) in [(24, 600 * 47), (2_000, 47)] {
+        let mut rig = Rig::new();
+        let assignors = ["range", "roundrobin"];
+        let protocols = assignors.map(|name| (name.to_owned(), vec![0; subscription].into()));
+        for _ in 0..members {
+            rig.send(Input::Join(Join { protocols: protocols.to_vec(), ..join("a", "") }));
+        }
+        assert_eq!(rig.coordinator.group().members.len(), members);
+    }
 }
 
 #[test]
