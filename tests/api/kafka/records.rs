@@ -17,7 +17,7 @@ use super::{
     wire::{Batch, items},
 };
 use crate::{
-    LIMIT,
+    LIMIT, PROGRAM,
     cli::Cli,
     eventually,
     raw_grpc::{Node, drained},
@@ -200,4 +200,16 @@ async fn a_lagging_node_never_reports_an_offset_out_of_range() {
     // A node that lags for long closes its connections.
     let fetch = async || Kafka::at(&cluster, lagging).await.fetch("t", 2).await;
     eventually("the record", async || (fetch().await[1][0][0] == 2).then_some(())).await;
+}
+
+#[tokio::test]
+async fn the_log_names_what_is_missing_for_transactions_and_monitors() {
+    let cluster = Cluster::builder(1).program(PROGRAM).kafka().start().await;
+    let mut kafka = Kafka::at(&cluster, 1).await;
+    assert_eq!(kafka.call(FIND_COORDINATOR, json!(["id", 1])).await[1], 31);
+    let described = kafka.call(METADATA, json!([["__consumer_offsets"], 1])).await;
+    assert_eq!(described[4][0][0], 3, "it is not created");
+    for cause in ["unset transactional.id", "keeps offsets in no topic"] {
+        eventually(cause, async || cluster.log(1).contains(cause).then_some(())).await;
+    }
 }

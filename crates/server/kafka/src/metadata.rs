@@ -231,6 +231,13 @@ async fn named(
                 {
                     Err(code_of(&refusal))
                 }
+                // A monitor would read the empty topic, and report that no group lags.
+                Err(_) if own == Some("__consumer_offsets") => {
+                    let code = Code::UNKNOWN_TOPIC_OR_PARTITION;
+                    let cause = "Quorate keeps offsets in no topic: read them with OffsetFetch";
+                    response.refuse(own.unwrap_or_default(), code, cause);
+                    Err(code)
+                }
                 // A producer sends no batch then, so only this request shows why it waits.
                 Err(_) if !creates => {
                     let code = Code::UNKNOWN_TOPIC_OR_PARTITION;

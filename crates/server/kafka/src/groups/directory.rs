@@ -56,6 +56,12 @@ pub(crate) async fn find(
     let version = context.version;
     let (key_type, keys) = decode_find(version, request)?;
     let found = coordinator(context, key_type).await;
+    // Most clients drop the message, so only the node's log tells their users the cause.
+    if key_type != GROUP_KEY
+        && let Err(failure) = &found
+    {
+        response.refuse("", failure.code, &failure.message);
+    }
     let write_node = |response: &mut Writer| {
         let (id, host, port) =
             found.as_ref().map_or((-1, "", -1), |(id, host, port)| (*id, host.as_str(), *port));
