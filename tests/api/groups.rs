@@ -1,12 +1,16 @@
 //! Consumer groups: consumers at different nodes share the work, through failovers and restarts.
 
-use std::{collections::BTreeSet, process::Stdio};
+use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
+use futures_util::future::join_all;
 use quorate::{
     client::{Append, Groups},
-    pb::group::v1::{
-        Action, CreateRequest, DeleteRequest, Delivery, FetchRequest, Group, ListRequest, Progress,
-        Strategy,
+    pb::{
+        group::v1::{
+            Action, CreateRequest, DeleteRequest, Delivery, FetchRequest, Group, ListRequest,
+            Progress, Strategy,
+        },
+        lab::v1::NodeFault,
     },
     testing::Cluster,
 };
@@ -79,6 +83,37 @@ async fn consumers_share_the_events_and_none_is_lost_when_all_nodes_restart() {
     }
     let Progress { through, last, open_count, .. } = progress(&groups).await;
     assert_eq!((through, last, open_count), (30, 30, 0));
+}
+
+#[tokio::test]
+async fn the_fetches_of_one_group_share_commits() {
+    const CONSUMERS: u64 = 50;
+    let cluster = Cluster::builder(1).lab().start().await;
+    let client = cluster.client();
+    let groups = client.groups();
+    groups.create(Group { ack_timeout: span(600, 0), ..group("work") }).await.expect("created");
+    let events = (0..CONSUMERS).fold(Append::to("s"), |append, _| append.event("Made", "1"));
+    client.events().append(events).await.expect("appended");
+    let slow = NodeFault { sync_delay_ms: 100, ..NodeFault::default() };
+    client.lab().add_node_fault(slow, Duration::from_secs(600)).await.expect("added");
+    let syncs = async || -> u64 {
+        let page = metrics(cluster.admin_address(1)).await;
+        let count =
+            page.lines().find_map(|line| line.strip_prefix("quorate_wal_fsync_seconds_count "));
+        count.expect("it is exported").parse().expect("it is a number")
+    };
+
+    let before = syncs().await;
+    let fetch = async |n: u64| {
+        let request =
+            FetchRequest { group: "work".into(), consumer: n.to_string(), max: 1, wait: None };
+        positions(&groups.fetch(request).await.expect("fetched").deliveries)
+    };
+    let mut delivered = join_all((0..CONSUMERS).map(fetch)).await.concat();
+    delivered.sort_unstable();
+    assert_eq!(delivered, Vec::from_iter(1..=CONSUMERS));
+    let used = syncs().await - before;
+    assert!(used < CONSUMERS / 2, "{used} syncs");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::{call::Call, limits::fetch_locks::FetchProgress, node::Api, read::Read};
+use crate::{call::Call, limits::fetch_locks::GroupLocks, node::Api, read::Read};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
     group::v1::{
@@ -44,13 +44,13 @@ impl Api {
     ) -> Result<Vec<Delivery>, Refusal> {
         // Later checks read this node's state, which then has the group if it was created before.
         self.barrier(call.deadline).await?;
-        let fetch_lock = self.fetches.of(&request.group);
+        let locks = self.fetches.of(&request.group);
+        let mut has_waited = false;
         let mut head = self.node.feed().subscribe();
         let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
         loop {
             head.borrow_and_update();
-            let tried = self.try_deliver(&request, &mut *fetch_lock.lock().await, call).await;
-            let deliveries = match tried {
+            let deliveries = match self.try_deliver(&request, &locks, has_waited, call).await {
                 Ok(deliveries) => deliveries,
                 Err(refusal) => {
                     self.node.await_repair(refusal, call.deadline).await?;
@@ -60,6 +60,7 @@ impl Api {
             if !deliveries.is_empty() {
                 return Ok(deliveries);
             }
+            has_waited = true;
             // From here on, the duration of the call is no sign of a slow node.
             quorate_metrics::note(|trace| trace.waited = true);
             let changed = async {
@@ -78,49 +79,67 @@ impl Api {
     }
 
     /// Proposes a fetch as long as this node's state shows that there are events for the consumer.
+    /// A new fetch takes no turn for its first attempt, so busy consumers share commits.
     async fn try_deliver(
         &self,
         request: &FetchRequest,
-        last: &mut FetchProgress,
+        locks: &GroupLocks,
+        mut takes_turn: bool,
         call: &Call,
     ) -> Result<Vec<Delivery>, Refusal> {
         loop {
-            // The view may be newer, never older.
-            let index = self.node.feed().head().index;
-            if last.empty_at.is_some_and(|at| at >= index) {
+            let turn = if takes_turn { Some(locks.turn.lock().await) } else { None };
+            if !self.has_events(request, locks, call).await? {
                 return Ok(Vec::new());
             }
-            let FetchRequest { group, consumer, .. } = request.clone();
-            let mut seen = last.seen;
-            // The search may skip many events, so it runs on a blocking thread.
-            let mut search = move |view: &View| {
-                let availability =
-                    view.availability(&group, &consumer, &mut seen).map_err(to_refusal)?;
-                Ok((availability, seen))
-            };
-            let view = self.node.view();
-            let availability;
-            (availability, last.seen) = if last.seen.is_new() {
-                self.reads.run(call.tenant, view, search).await?
-            } else {
-                search(&view)?
-            };
-            match availability {
-                Availability::Events => {}
-                Availability::Taken => return Ok(Vec::new()),
-                Availability::Nothing => {
-                    last.empty_at = Some(index);
-                    return Ok(Vec::new());
-                }
-            }
             let result = self.propose(Op::Fetch(request.clone()), call).await?;
+            drop(turn);
             let outcome::Result::Fetch(given) = result else {
                 return Err(refusal(Reason::Internal, "the state machine returned another result"));
             };
             if !given.deliveries.is_empty() {
                 return self.contents(given, call).await;
             }
+            takes_turn = true;
         }
+    }
+
+    /// Whether this node's state has events for the consumer.
+    async fn has_events(
+        &self,
+        request: &FetchRequest,
+        locks: &GroupLocks,
+        call: &Call,
+    ) -> Result<bool, Refusal> {
+        let mut last = locks.search.lock().await;
+        // The view may be newer, never older.
+        let index = self.node.feed().head().index;
+        if last.empty_at.is_some_and(|at| at >= index) {
+            return Ok(false);
+        }
+        let FetchRequest { group, consumer, .. } = request.clone();
+        let mut seen = last.seen;
+        // The search may skip many events, so it runs on a blocking thread.
+        let mut search = move |view: &View| {
+            let availability =
+                view.availability(&group, &consumer, &mut seen).map_err(to_refusal)?;
+            Ok((availability, seen))
+        };
+        let view = self.node.view();
+        let availability;
+        (availability, last.seen) = if last.seen.is_new() {
+            self.reads.run(call.tenant, view, search).await?
+        } else {
+            search(&view)?
+        };
+        Ok(match availability {
+            Availability::Events => true,
+            Availability::Taken => false,
+            Availability::Nothing => {
+                last.empty_at = Some(index);
+                false
+            }
+        })
     }
 
     async fn contents(&self, given: Deliveries, call: &Call) -> Result<Vec<Delivery>, Refusal> {

@@ -1,16 +1,24 @@
-//! Serializes the waiting fetches of a consumer group on this node.
+//! Coordinates the fetches of a consumer group on this node.
 
 use std::sync::Arc;
+
+use tokio::sync::Mutex;
 
 use quorate_state_machine::SearchCursor;
 use quorate_types::{LogIndex, WeakMap};
 
-/// One lock for each group with waiting fetches. The fetches search for events one at a time, so
-/// that an event leads to one command of this node and not to one for each consumer.
+/// The locks of each group with fetches in flight.
 #[derive(Debug, Default)]
-pub(crate) struct FetchLocks(WeakMap<String, FetchLock>);
+pub(crate) struct FetchLocks(WeakMap<String, GroupLocks>);
 
-type FetchLock = tokio::sync::Mutex<FetchProgress>;
+#[derive(Debug, Default)]
+pub(crate) struct GroupLocks {
+    /// The fetches search for events one at a time, and continue where the last one stopped.
+    pub(crate) search: Mutex<FetchProgress>,
+    /// Fetches that have waited take turns to propose, so that an event leads to one command of
+    /// this node and not to one for each idle consumer.
+    pub(crate) turn: Mutex<()>,
+}
 
 /// The result of this node's last search for the events of a group.
 #[derive(Debug, Default)]
@@ -21,7 +29,7 @@ pub(crate) struct FetchProgress {
 }
 
 impl FetchLocks {
-    pub(crate) fn of(&self, group: &str) -> Arc<FetchLock> {
-        self.0.get_or_insert_with(group, FetchLock::default)
+    pub(crate) fn of(&self, group: &str) -> Arc<GroupLocks> {
+        self.0.get_or_insert_with(group, GroupLocks::default)
     }
 }
