@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_repeated_wrong_password_locks_nobody_out() {
+    async fn a_repeated_wrong_password_locks_no_client_out() {
         let passwords =
             Passwords::new(PasswordOptions { iterations: 1, token_ttl: Duration::ZERO });
         let is_right = async |user: &str, text: &str, stored: Option<&PasswordHash>| {
