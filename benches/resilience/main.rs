@@ -6,7 +6,6 @@
 //! storm`; `--only` is one of storm, breaker, deadlines.
 
 #![allow(missing_docs)]
-#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and waits")]
 
 mod breaker;
 mod deadlines;

@@ -1,6 +1,6 @@
 //! The breaker's rate of failures beside resilience4j and tower-resilience.
 //!
-//! resilience4j is Java. `resilience4j/` records what it does with a hundred traces in
+//! resilience4j is Java. `resilience4j/` records what it does with 150 traces in
 //! `resilience4j/traces.txt`, and ours must do the same.
 
 use quorate_resilience::breaker::{Config, State};

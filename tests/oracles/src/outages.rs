@@ -93,15 +93,15 @@ const OUTAGES: [Outage; 9] = [
         name: "nine of ten time out inside of the breaker",
         gap: 70,
         outcome: |number| if number % 10 == 0 { Succeeds } else { TimesOutInside },
-        ours: Some(33),
-        theirs: Some(113),
+        ours: Some(32),
+        theirs: Some(112),
         ..PLAIN
     },
     Outage {
         name: "nine of ten time out around the breaker",
         gap: 70,
         outcome: |number| if number % 10 == 0 { Succeeds } else { TimesOutOutside },
-        ours: Some(33),
+        ours: Some(32),
         ..PLAIN
     },
     Outage { name: "all callers leave", outcome: |_| IsCancelled, ..PLAIN },

@@ -20,7 +20,7 @@ import java.util.concurrent.TimeUnit;
  * `breaker_window.rs` reads that.
  */
 public final class Traces {
-  private static final int TRACES = 100;
+  private static final int TRACES = 150;
   private static final int STEPS = 100;
 
   /** A clock that stands still until it is moved. */
