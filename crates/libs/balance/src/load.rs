@@ -139,6 +139,7 @@ impl Load {
     }
 
     /// The latency histogram: the number of responses per bucket, and the sum of latencies.
+    #[cfg(feature = "metrics")]
     pub(crate) fn latencies(&self) -> ([u64; LATENCY_BOUNDS.len() + 1], Duration) {
         let buckets = std::array::from_fn(|at| self.latency_buckets[at].load(Ordering::Relaxed));
         (buckets, Duration::from_micros(self.latency_sum_micros.load(Ordering::Relaxed)))
