@@ -41,8 +41,14 @@ const NAMED_MAX: usize = 3;
 #[derive(Debug)]
 struct Patch {
     fetch: Fetch,
-    /// The range without which the replay cannot continue. The fetch may include others.
+    /// The range without which the replay cannot continue. The fetch may include later ones.
     needed: KeyRange,
+}
+
+impl Patch {
+    fn has_needed(&self) -> bool {
+        ranges::intersect(&self.fetch.missing, core::slice::from_ref(&self.needed)).is_empty()
+    }
 }
 
 /// All decisions of repairs on one member.
@@ -257,12 +263,14 @@ impl Repair {
 
     /// Starts to fetch what a replay lacks: a range of the base at `index`, or entries up to `index`.
     fn begin_patch(&mut self, now: Instant, index: LogIndex, range: KeyRange) {
-        let mut missing = match entries::index(&range.start) {
-            Some(first) => vec![entries::range(first, index)],
-            // The base shares most blocks with the state, and each patch restarts the replay.
-            None => [ranges::subtract(&self.damage, &range), vec![range.clone()]].concat(),
+        let missing = if let Some(first) = entries::index(&range.start) {
+            vec![entries::range(first, index)]
+        } else {
+            // The base shares most blocks with the state, and each patch restarts the replay. So the
+            // state's damage comes along, but only after the range, which must not wait for it.
+            let later = range.end.clone().map(|start| KeyRange { start, end: None });
+            [vec![range.clone()], ranges::intersect(&self.damage, later.as_slice())].concat()
         };
-        missing.sort_by(|one, other| one.start.cmp(&other.start));
         self.patch = Some(Patch { fetch: Fetch::new(now, index, missing), needed: range });
     }
 
@@ -399,13 +407,11 @@ impl Repair {
     fn patch_base(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
         let now = context.now;
         let reports = &self.reports;
-        let has_ended = |Patch { fetch, .. }: &mut Patch| {
-            fetch.bytes >= self.limits.round_bytes
-                || fetch.step(now, &reports.servers(now, fetch.index), jobs)
+        let has_ended = |patch: &mut Patch| {
+            let is_full = patch.has_needed() && patch.fetch.bytes >= self.limits.round_bytes;
+            is_full || patch.fetch.step(now, &reports.servers(now, patch.fetch.index), jobs)
         };
-        if let Some(Patch { fetch, needed }) = self.patch.take_if(has_ended)
-            && ranges::intersect(&fetch.missing, &[needed]).is_empty()
-        {
+        if let Some(Patch { fetch, .. }) = self.patch.take_if(has_ended).filter(Patch::has_needed) {
             jobs.work.push(WorkerJob::Patch(fetch.index, fetch.parts));
         }
     }

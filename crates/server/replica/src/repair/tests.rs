@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use self::group::{Group, LAST, request, value};
 use super::{
-    Context, RepairEvent, RepairJobs, RepairLimits, WorkerJob,
+    Context, Repair, RepairEvent, RepairJobs, RepairLimits, WorkerJob,
     fetch::Fetch,
     ranges,
     rebuild::Rebuild,
@@ -22,7 +22,7 @@ use quorate_proto::{
     kv::v1::{DeleteRangeRequest, PutRequest},
 };
 use quorate_raft::Membership;
-use quorate_store::Batch;
+use quorate_store::{Batch, Damage};
 use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
 
 fn text(group: &Group, id: u64) -> &str {
@@ -99,10 +99,62 @@ fn a_stuck_member_rebuilds_its_block_from_one_without_a_base_that_still_applies_
     group.heals();
 }
 
+fn range(start: u8, end: u8) -> KeyRange {
+    KeyRange { start: vec![start].into(), end: Some(vec![end].into()) }
+}
+
+/// The page for a fetch: its first key, as one row of 1,000 bytes.
+fn page_of_one_row(fetch: &wire::Fetch) -> Page {
+    let key = fetch.ranges[0].start[0];
+    let rows = vec![Row { key: vec![key].into(), value: vec![0; 1_000].into() }];
+    let parts = vec![Part { range: Some(ranges::to_wire(&range(key, key + 1))), rows }];
+    Page { index: fetch.index, outcome: Outcome::Read.into(), parts, next: vec![key + 1].into() }
+}
+
+#[test]
+fn a_replay_gets_the_range_that_it_needs_although_the_damage_exceeds_a_round() {
+    let (own_id, peer, now) = (NodeId::new(1), NodeId::new(2), Instant::from_nanos(1));
+    let (membership, levels) =
+        (Membership::of([own_id, peer]), Levels::new(own_id, Support::capped_at(0), 1));
+    let (term, applied, origin) = Default::default();
+    let context =
+        Context { now, own_id, term, applied, origin, membership: &membership, levels: &levels };
+    let from_peer = |content| {
+        let condition = Some(Condition { applied_index: 100, ..Condition::default() });
+        let message = RepairRequest { condition, content, ..RepairRequest::default() };
+        RepairEvent::Message { from: peer, message }
+    };
+    let damaged = [range(0, 10), range(20, 23)];
+    for needed in &damaged {
+        let limits = RepairLimits { round_bytes: 4_000, ..RepairLimits::default() };
+        let mut repair = Repair::new(limits, applied);
+        let damage = damaged.clone().map(|range| Damage { range, reason: String::new() });
+        let lacks = Some((LogIndex::new(50), needed.clone()));
+        let served = RepairEvent::Served { to: peer, page: Page::default(), lacks };
+        let mut events = vec![RepairEvent::Damage(damage.into()), from_peer(None), served];
+        let mut patched = Vec::new();
+        while !events.is_empty() {
+            let mut jobs = RepairJobs::default();
+            events.drain(..).for_each(|event| repair.handle(&context, event, &mut jobs));
+            repair.step(&context, &mut jobs);
+            for (_, message) in jobs.messages {
+                if let Some(Content::Fetch(fetch)) = message.content {
+                    events.push(from_peer(Some(Content::Page(page_of_one_row(&fetch)))));
+                }
+            }
+            for job in jobs.work {
+                if let WorkerJob::Patch(_, parts) = job {
+                    patched.extend(parts.into_iter().map(|part| part.range));
+                }
+            }
+        }
+        let missing = |rest: Vec<_>, part| ranges::subtract(&rest, part);
+        assert_eq!(patched.iter().fold(vec![needed.clone()], missing), []);
+    }
+}
+
 #[test]
 fn a_rebuild_reaches_the_damage_after_a_range_that_is_too_large_for_one_fetch() {
-    let range =
-        |start: u8, end: u8| KeyRange { start: vec![start].into(), end: Some(vec![end].into()) };
     let (own_id, peer, now) = (NodeId::new(1), NodeId::new(2), Instant::from_nanos(1));
     let (membership, levels) =
         (Membership::of([own_id, peer]), Levels::new(own_id, Support::capped_at(0), 1));
@@ -121,16 +173,9 @@ fn a_rebuild_reaches_the_damage_after_a_range_that_is_too_large_for_one_fetch() 
     for _ in 0..50 {
         let mut jobs = RepairJobs::default();
         rebuild.step(&inputs, &mut jobs);
-        // Each page has one row of 1,000 bytes.
         for (_, message) in jobs.messages {
-            let Some(Content::Fetch(wire::Fetch { index, ranges })) = message.content else {
-                panic!()
-            };
-            let key = ranges[0].start[0];
-            let rows = vec![Row { key: vec![key].into(), value: vec![0; 1_000].into() }];
-            let parts = vec![Part { range: Some(ranges::to_wire(&range(key, key + 1))), rows }];
-            let (outcome, next) = (Outcome::Read.into(), vec![key + 1].into());
-            rebuild.on_page(now, peer, &Page { index, outcome, parts, next });
+            let Some(Content::Fetch(fetch)) = message.content else { panic!() };
+            rebuild.on_page(now, peer, &page_of_one_row(&fetch));
         }
         for job in jobs.work {
             let WorkerJob::Rebuild(rows) = job else { panic!("{job:?}") };
