@@ -1,13 +1,13 @@
-//! A cluster of three processes that is asked for twice what it can do, with its overload control
-//! and without: what is answered in time, what is shed, and whether sessions live through it.
+//! A cluster of three processes that is asked for twice what it can do: what is answered in time,
+//! what is refused, and whether sessions live through it.
 //!
-//! For each way: a closed loop finds the peak, then an open loop sends at twice that rate, whatever
+//! A closed loop finds the peak, then an open loop sends at twice that rate, whatever
 //! comes back, with a deadline on each call and nothing retried, while sessions are kept alive
 //! beside it. Nodes and load have cores of their own where `taskset` is there, as told at the top
 //! of the output, with how late the load itself was.
 //!
-//! `cargo bench --bench overload`, or `-- --seconds 10 --deadline-ms 1000 --times 2 --only
-//! adaptive`.
+//! `cargo bench --bench overload`, or `-- --seconds 10 --deadline-ms 1000 --times 2`.
+//! `QUORATE_PROGRAM` selects another build of the nodes.
 
 #![allow(missing_docs)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and waits")]
@@ -37,13 +37,11 @@ struct Options {
     seconds: u64,
     deadline: Duration,
     times: f64,
-    only: String,
 }
 
 impl Options {
     fn parse() -> Self {
-        let mut options =
-            Self { seconds: 10, deadline: Duration::from_secs(1), times: 2.0, only: String::new() };
+        let mut options = Self { seconds: 10, deadline: Duration::from_secs(1), times: 2.0 };
         let mut args = std::env::args().skip(1);
         while let Some(flag) = args.next() {
             let mut value = || args.next().unwrap_or_else(|| panic!("{flag} wants a value"));
@@ -54,7 +52,6 @@ impl Options {
                     options.deadline = Duration::from_millis(millis);
                 }
                 "--times" => options.times = value().parse().expect("a factor"),
-                "--only" => options.only = value(),
                 // From cargo.
                 "--bench" => {}
                 flag => panic!("there is no flag {flag}"),
@@ -67,13 +64,14 @@ impl Options {
 fn main() {
     let options = Options::parse();
     let halves = Halves::take();
-    tokio::runtime::Runtime::new().expect("it starts").block_on(compare(options, halves.as_ref()));
+    tokio::runtime::Runtime::new().expect("it starts").block_on(measure(options, halves.as_ref()));
 }
 
-async fn compare(options: Options, halves: Option<&Halves>) {
+async fn measure(options: Options, halves: Option<&Halves>) {
     let places =
         halves.map_or_else(|| "nodes and load share the cores".to_owned(), Halves::to_string);
-    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
+    let program = std::env::var_os("QUORATE_PROGRAM");
+    let program = program.as_ref().map_or(Path::new(env!("CARGO_BIN_EXE_quorate")), Path::new);
     let program = halves.map_or_else(|| program.to_owned(), |halves| halves.of_nodes(program));
     let Options { deadline, .. } = options;
     println!(
@@ -85,8 +83,7 @@ async fn compare(options: Options, halves: Option<&Halves>) {
         Op::Locks.percent(),
     );
     println!(
-        "{:<9} {:>7} {:>9} {:>9} {:>7} {:>8} {:>8} {:>8} {:>8} {:>8} {:>9} {:>6}",
-        "control",
+        "{:>7} {:>9} {:>9} {:>7} {:>8} {:>8} {:>8} {:>8} {:>8} {:>9} {:>6}",
         "peak/s",
         "offered/s",
         "in time/s",
@@ -99,17 +96,12 @@ async fn compare(options: Options, halves: Option<&Halves>) {
         "expired",
         "lost"
     );
-    for control in ["fixed", "adaptive"] {
-        if options.only.is_empty() || options.only == control {
-            run(control, &program, &options).await;
-        }
-    }
+    run(&program, &options).await;
 }
 
-/// One way, with a cluster of its own.
-async fn run(control: &str, program: &Path, options: &Options) {
-    let Options { seconds, deadline, times, .. } = *options;
-    let settings = format!("overload_control = \"{control}\"\nslow_request = \"0\"\n");
+async fn run(program: &Path, options: &Options) {
+    let Options { seconds, deadline, times } = *options;
+    let settings = "slow_request = '0'";
     let mut cluster = Cluster::builder(3).program(program).settings(settings).start().await;
     cluster.wait_until_ready().await;
     let target = Arc::new(Target::connect(&cluster.endpoints()).await);
@@ -130,7 +122,7 @@ async fn run(control: &str, program: &Path, options: &Options) {
     let Counts { refused, late, failed, .. } = outcome.total();
     let (expired, lost) = (sessions.expired, locks.expired);
     println!(
-        "{control:<9} {peak:>7.0} {rate:>9.0} {:>9.0} {:>6.0}% {:>8.1} {:>8.1} {refused:>8} {late:>8} {failed:>8} {expired:>9} {lost:>6}",
+        "{peak:>7.0} {rate:>9.0} {:>9.0} {:>6.0}% {:>8.1} {:>8.1} {refused:>8} {late:>8} {failed:>8} {expired:>9} {lost:>6}",
         outcome.good_per_second(),
         100.0 * outcome.good_per_second() / peak,
         outcome.percentile_ms(50.0),
@@ -176,9 +168,9 @@ async fn gauges(cluster: &Cluster) -> String {
         };
         let limit = gauge("quorate_overload_limit ");
         reported.push(format!(
-            "node {id}: {} of {limit}, pressure {}",
+            "node {id}: {} of {limit}, {} waiting",
             gauge("quorate_overload_in_flight "),
-            gauge("quorate_overload_pressure ")
+            gauge("quorate_overload_waiting ")
         ));
     }
     reported.join("; ")

@@ -136,7 +136,7 @@ struct ChangeArgs {
     /// Only if the document is at this version; 0 if it must not exist
     #[arg(long, value_name = "VERSION")]
     expect: Option<u64>,
-    /// Your name, shown to others as the author
+    /// Your name, shown to others as the author; with a credential, your user replaces it
     #[arg(long = "as", value_name = "NAME", env = "USER", hide_env_values = true)]
     author: Option<String>,
     /// Why

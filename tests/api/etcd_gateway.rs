@@ -90,7 +90,9 @@ async fn json_takes_the_way_of_grpc_with_its_credentials_metrics_limits_and_drai
         let client = cluster.client_at(1);
         let _refused = timeout(LIMIT / 60, client.kv().get("a")).await;
         native.push(client);
-        Http::connect(&cluster).await.is_none().then_some(())
+        let mut other = Http::connect(&cluster).await?;
+        let answer = other.ask("POST /v3/kv/range", &admin, r#"{"key":"YQ=="}"#, "}").await;
+        answer.starts_with("HTTP/1.1 429").then_some(())
     })
     .await;
     drop(native);

@@ -7,7 +7,7 @@ use crate::cli::{
     auth::common::not_found,
     common::Prefix,
     context::Context,
-    output::{Shown, Table, is_exact, optional},
+    output::{Shown, Table, optional, size},
 };
 use quorate_proto::auth::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,
@@ -161,19 +161,4 @@ fn table(namespaces: &[Namespace]) -> Shown {
         ]);
     }
     table.into()
-}
-
-/// A size in the units of `--bytes`, rounded down to a tenth.
-fn size(bytes: u64) -> String {
-    if is_exact() {
-        return bytes.to_string();
-    }
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let (shift, unit) =
-        units.into_iter().find(|(shift, _)| bytes >> *shift > 0).unwrap_or((0, "B"));
-    let tenths = (u128::from(bytes) * 10) >> shift;
-    match tenths % 10 {
-        0 => format!("{}{unit}", tenths / 10),
-        tenth => format!("{}.{tenth}{unit}", tenths / 10),
-    }
 }

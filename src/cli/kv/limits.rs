@@ -15,6 +15,9 @@ pub struct LimitsArgs {
     /// Allow this size of keys and of values that are read, from 4MiB to 4GiB; a new cluster allows 256MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
+    /// Allow this many operations in each list of a transaction, from 128 to 2048; a new cluster allows 128
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(128..=2_048))]
+    operations: Option<u64>,
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
@@ -28,13 +31,15 @@ fn parse_size(text: &str) -> Result<u64, String> {
 pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
     let kv = context.client.kv();
     // In a request, 0 leaves a limit unchanged.
-    let limits = match (args.keys.unwrap_or(0), args.bytes.unwrap_or(0)) {
-        (0, 0) => kv.write_limits().await?,
-        (keys, bytes) => kv.set_write_limits(WriteLimits { keys, bytes }).await?,
+    let [keys, bytes, operations] =
+        [args.keys, args.bytes, args.operations].map(Option::unwrap_or_default);
+    let limits = match (keys, bytes, operations) {
+        (0, 0, 0) => kv.write_limits().await?,
+        _ => kv.set_write_limits(WriteLimits { keys, bytes, operations }).await?,
     };
     context.show.answer(&limits, |limits| {
-        let mut table = Table::new(&["KEYS", "BYTES"]);
-        table.row([limits.keys.into(), limits.bytes.into()]);
+        let mut table = Table::new(&["KEYS", "BYTES", "OPERATIONS"]);
+        table.row([limits.keys.into(), limits.bytes.into(), limits.operations.into()]);
         table.into()
     })
 }

@@ -6,15 +6,19 @@ use crate::cli::{
     Error,
     common::parse_proto_duration,
     context::Context,
-    output::{Shown, Table, duration, id},
+    output::{Shown, Table, duration, id, size},
 };
 use quorate_proto::kv::v1::{GetRetentionResponse, Retention, retention::Limit};
+use quorate_types::parse_bytes;
 
 /// Flags of `kv retention`.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub struct RetentionArgs {
-    /// Keep this many revisions; a new cluster keeps 100000
+    /// Discard the older half of the history at this size, from 1MiB; a new cluster has 1GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    bytes: Option<u64>,
+    /// Keep this many revisions
     #[arg(long, value_name = "N")]
     revisions: Option<u64>,
     /// Keep the revisions of this long: 90s, 12h, 30d
@@ -27,7 +31,11 @@ pub struct RetentionArgs {
 
 pub(super) async fn retention(context: &Context, args: RetentionArgs) -> Result<(), Error> {
     let kv = context.client.kv();
-    let limit = args.revisions.map(Limit::Revisions).or(args.age.map(Limit::Age));
+    let limit = args
+        .revisions
+        .map(Limit::Revisions)
+        .or(args.age.map(Limit::Age))
+        .or(args.bytes.map(Limit::Bytes));
     if limit.is_some() || args.manual {
         kv.set_retention(Retention { limit }).await?;
     }
@@ -37,6 +45,7 @@ pub(super) async fn retention(context: &Context, args: RetentionArgs) -> Result<
 fn description(answer: &GetRetentionResponse) -> Shown {
     let kept = match answer.retention.unwrap_or_default().limit {
         Some(Limit::Revisions(count)) => format!("{count} revisions"),
+        Some(Limit::Bytes(bytes)) => size(bytes),
         Some(Limit::Age(age)) => duration(Some(&age)),
         None => "manual".to_owned(),
     };

@@ -11,6 +11,6 @@ mod table;
 pub(crate) use show::say_over;
 pub(crate) use show::{Markers, Progress, Show, Shown, fields, say, stderr_is_terminal};
 pub(crate) use table::{
-    Cell, Paint, Table, counted, duration, id, is_exact, lease_id, optional, printable, span_text,
-    text, time,
+    Cell, Paint, Table, counted, duration, id, is_exact, lease_id, optional, printable, size,
+    span_text, text, time,
 };

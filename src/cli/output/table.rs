@@ -176,6 +176,21 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
+/// A size in the units of `--bytes`, rounded down to a tenth.
+pub(crate) fn size(bytes: u64) -> String {
+    if is_exact() {
+        return bytes.to_string();
+    }
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let (shift, unit) =
+        units.into_iter().find(|(shift, _)| bytes >> *shift > 0).unwrap_or((0, "B"));
+    let tenths = (u128::from(bytes) * 10) >> shift;
+    match tenths % 10 {
+        0 => format!("{}{unit}", tenths / 10),
+        tenth => format!("{}.{tenth}{unit}", tenths / 10),
+    }
+}
+
 /// A duration such as `250ms`, `4.2s`, `2m30s` or `1h5m`; `-` for `None`.
 pub(crate) fn duration(duration: Option<&Duration>) -> String {
     let Some(span) = duration.and_then(|d| std::time::Duration::try_from(*d).ok()) else {

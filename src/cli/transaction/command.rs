@@ -144,7 +144,7 @@ async fn list(context: &Context, resource: Option<String>, stale: bool) -> Resul
     let all = context.client.all_pages(request).await?;
     let mut known = match read_resources(context, resource.clone(), stale).await {
         Ok(known) => known,
-        // An overloaded node sheds that list before this one.
+        // An overloaded node refuses that list before this one.
         Err(error) => {
             say(&format!("warning: cannot check whether each resource has a resolver: {error}"));
             return context.show.answer(&all, branches);

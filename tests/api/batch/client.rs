@@ -13,7 +13,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::metadata::MetadataMap;
 
-use super::{batched, calm, completed, streams};
+use super::{batched, completed, nodes, streams};
 use crate::{LIMIT, eventually, limits::shares::user};
 
 /// Far more calls than a connection sends as unary RPCs before it batches.
@@ -63,7 +63,7 @@ fn entry(key: &'static str, value: &str) -> MetadataMap {
 
 #[tokio::test]
 async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let client = builder(cluster.endpoint(1)).build().unwrap();
     all_succeed(&builder(cluster.endpoint(1)).batching(false).build().unwrap(), "a", 1).await;
     all_succeed(&client.with_metadata(entry("tenant", "blue")), "b", 1).await;
@@ -88,7 +88,7 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
 
 #[tokio::test]
 async fn clones_with_different_tokens_never_use_the_rights_of_each_other() {
-    let cluster = calm(1).auth().start().await;
+    let cluster = nodes(1).auth().start().await;
     let mut tokens = Vec::new();
     for name in ["shop", "bank"] {
         let request = CreateNamespaceRequest { name: name.into(), ..Default::default() };
@@ -145,7 +145,7 @@ async fn proxy(front: TcpListener, node: String, cut: CancellationToken) {
 
 #[tokio::test]
 async fn a_broken_stream_makes_its_writes_unknown_and_retries_apply_each_once() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let direct = cluster.client().kv();
     for (prefix, retries) in [("unknown/", false), ("retried/", true)] {
         let front = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -7,9 +7,8 @@ use quorate::testing::{Cluster, ClusterBuilder};
 
 use crate::{PROGRAM, tls::metrics};
 
-/// Nodes that refuse nothing because the machine is busy.
-fn calm(nodes: u8) -> ClusterBuilder {
-    Cluster::builder(nodes).program(PROGRAM).flags(["--overload-control", "fixed"])
+fn nodes(count: u8) -> ClusterBuilder {
+    Cluster::builder(count).program(PROGRAM)
 }
 
 /// The sum of the first node's series with this name and this text in their labels.

@@ -26,9 +26,9 @@ use tokio::{
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::{calm, completed, streams, sum};
+use super::{completed, nodes, streams, sum};
 use crate::{
-    LIMIT, PROGRAM, eventually,
+    LIMIT, eventually,
     limits::{
         shares::user,
         unread::{closed_window, framed, send},
@@ -126,7 +126,7 @@ async fn stall_the_log(cluster: &Cluster) {
 
 #[tokio::test]
 async fn calls_share_a_stream_and_each_has_its_own_outcome_and_metrics() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let mut exchange = Exchange::open(&cluster, 1, None).await;
     let unknown = Call { id: 5, method: "/no.Such/Method".into(), ..Call::default() };
     let puts = [call(1, &put("a", "1")), call(2, &put("", "1")), call(3, &put("b", "1"))];
@@ -148,7 +148,7 @@ async fn calls_share_a_stream_and_each_has_its_own_outcome_and_metrics() {
 
 #[tokio::test]
 async fn the_cluster_id_of_a_stream_guards_each_call_that_has_none() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let client = cluster.client();
     client.events().append(Append::to("s").event("T", "1")).await.unwrap();
     let header = (CLUSTER_ID_KEY, uuid::Uuid::new_v4().to_string());
@@ -161,7 +161,7 @@ async fn the_cluster_id_of_a_stream_guards_each_call_that_has_none() {
 
 #[tokio::test]
 async fn a_batch_carries_no_renewal_no_waiting_call_no_stream_and_not_too_many_calls() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let mut exchange = Exchange::open(&cluster, 1, None).await;
     for name in [
         "lock.v1.LockService/Renew",
@@ -185,7 +185,7 @@ async fn a_batch_carries_no_renewal_no_waiting_call_no_stream_and_not_too_many_c
 
 #[tokio::test]
 async fn each_call_keeps_its_deadline_and_a_slow_one_delays_no_other() {
-    let cluster = calm(1).lab().start().await;
+    let cluster = nodes(1).lab().start().await;
     let mut exchange = Exchange::open(&cluster, 1, None).await;
     stall_the_log(&cluster).await;
     let hasty = Call { timeout: span(0, 100_000_000), ..call(2, &put("b", "1")) };
@@ -197,12 +197,13 @@ async fn each_call_keeps_its_deadline_and_a_slow_one_delays_no_other() {
 
 #[tokio::test]
 async fn a_full_node_rejects_single_calls_and_keeps_the_stream() {
-    let cluster = calm(1).lab().settings("calls_max = 4").start().await;
+    let cluster = nodes(1).lab().settings("calls_max = 4\nstreams_max = 3").start().await;
     let mut exchange = Exchange::open(&cluster, 1, None).await;
     stall_the_log(&cluster).await;
+    // Four calls run, and at most two wait beside the stream.
     for round in [0, 100] {
         exchange.send((round..round + 12).map(|id| call(id, &put("k", "1"))));
-        for answer in exchange.answers(8).await {
+        for answer in exchange.answers(6).await {
             refused("a put", status(&answer), Code::ResourceExhausted, "OVERLOADED");
             assert_ne!(answer.id, 0, "the first call is admitted");
         }
@@ -211,7 +212,7 @@ async fn a_full_node_rejects_single_calls_and_keeps_the_stream() {
 
 #[tokio::test]
 async fn each_call_is_authorized_by_itself_and_none_after_a_revocation() {
-    let cluster = calm(1).auth().start().await;
+    let cluster = nodes(1).auth().start().await;
     let admin = cluster.client();
     let shop = CreateNamespaceRequest { name: "shop".into(), ..Default::default() };
     admin.auth().create_namespace(shop).await.unwrap();
@@ -235,7 +236,7 @@ async fn each_call_is_authorized_by_itself_and_none_after_a_revocation() {
 
 #[tokio::test]
 async fn large_responses_arrive_whole_beside_small_ones() {
-    let cluster = calm(1).start().await;
+    let cluster = nodes(1).start().await;
     let value = Vec::from_iter((0..=250_u8).cycle().take(1_000_000));
     cluster.client().kv().set("large", value.clone()).await.unwrap();
     let mut exchange = Exchange::open(&cluster, 1, None).await;
@@ -251,7 +252,7 @@ async fn large_responses_arrive_whole_beside_small_ones() {
 #[tokio::test]
 async fn a_drain_answers_each_call_that_it_has_begun_and_makes_none_unknown() {
     let settings = "election_timeout_min = '1s'\nelection_timeout_max = '1200ms'";
-    let mut cluster = calm(3).settings(settings).start().await;
+    let mut cluster = nodes(3).settings(settings).start().await;
     let leader = cluster.wait_for_leader().await;
     let follower = leader % 3 + 1;
     let mut exchange = Exchange::open(&cluster, follower, None).await;
@@ -288,19 +289,14 @@ async fn a_drain_answers_each_call_that_it_has_begun_and_makes_none_unknown() {
 
 #[tokio::test]
 async fn a_client_that_reads_no_answers_holds_no_slots_of_the_overload_limit() {
-    let cluster = Cluster::builder(1).program(PROGRAM).start().await;
+    let cluster = nodes(1).start().await;
     cluster.client().kv().set("large", vec![7; 1_000_000]).await.unwrap();
     let reads = (0..4).map(|id| call(id, &get("large")));
     let calls = reads.chain((4..8).map(|id| call(id, &put("k", "1")))).collect();
     let (connection, _runs) = closed_window(&cluster).await;
     let (method, message) = ("batch.v1.BatchService/Exchange", framed(&ExchangeRequest { calls }));
-    // The node may shed a stream on a busy machine.
-    let _unread = eventually("the stream to be admitted", async || {
-        let (response, body) = send(&connection, method, &message, false).await;
-        let response = response.await.expect("it answers");
-        (!response.headers().contains_key("grpc-status")).then_some((response, body))
-    })
-    .await;
+    let (response, _body) = send(&connection, method, &message, false).await;
+    let _unread = response.await.expect("it answers");
     eventually("the calls to release their slots", async || {
         let has_ended = completed(&cluster, r#"method="Put""#).await >= 5;
         let in_flight = sum(&cluster, "quorate_overload_in_flight ", "").await;

@@ -1,22 +1,28 @@
-//! An overloaded node rejects requests immediately, proposes none of them, and continues to work.
+//! A busy node lets patient calls wait. It rejects the others at once, proposes none of them, and
+//! continues to work.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use quorate::{
     pb::{
-        kv::v1::WatchRequest,
+        kv::v1::{PutRequest, RangeRequest, WatchRequest},
+        lab::v1::NodeFault,
         lock::v1::{AcquireRequest, DescribeRequest},
     },
     testing::Cluster,
 };
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::{
     PROGRAM, eventually,
     raw_grpc::{Node, first, put, refused, span},
     settle,
+    tls::metrics,
 };
 
-const SMALL: &str = "calls_max = 4\nwaits_max = 2\nstreams_max = 2\n";
+const SMALL: &str = "calls_max = 4\nstreams_max = 2\n";
 
 async fn small() -> Cluster {
     settle(Cluster::builder(3).program(PROGRAM).settings(SMALL).start().await).await
@@ -41,8 +47,8 @@ async fn a_full_queue_refuses_what_it_will_not_do() {
         });
     }
     let (mut over, mut unsettled): (Vec<String>, Vec<(String, Status)>) = Default::default();
-    // Calls above the limit are rejected while the others wait: at least eight.
-    while over.len() < 8 {
+    // Four calls run and at most two wait. The others are rejected meanwhile.
+    while over.len() < 6 {
         let (key, answer) = calls.join_next().await.expect("twelve calls").expect("no panic");
         let status = answer.expect_err("there is no majority");
         if status.code() == Code::ResourceExhausted {
@@ -61,7 +67,7 @@ async fn a_full_queue_refuses_what_it_will_not_do() {
             Err(status) => unsettled.push((key, status)),
         }
     }
-    assert!(unsettled.len() <= 4, "at most what was admitted is unsettled: {unsettled:?}");
+    assert!(unsettled.len() <= 6, "at most what was admitted is unsettled: {unsettled:?}");
     for key in &over {
         assert_eq!(read(&mut node, key).await, None, "{key} was refused and written");
     }
@@ -70,6 +76,58 @@ async fn a_full_queue_refuses_what_it_will_not_do() {
     })
     .await;
     assert_ne!(node.footprint().await, before, "and a footprint shows a write");
+}
+
+/// A request whose deadline is too short to wait for a slot.
+fn hurried<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(Duration::from_secs(1));
+    request
+}
+
+#[tokio::test]
+async fn patient_calls_wait_for_a_slot_while_a_hurried_one_is_refused_and_the_status_answers() {
+    let builder = Cluster::builder(1).program(PROGRAM).lab().settings("calls_max = 4");
+    let cluster = settle(builder.start().await).await;
+    let mut node = Node::of(&cluster, 1).await;
+    let slow = NodeFault { sync_delay_ms: 400, ..Default::default() };
+    let lab = cluster.client().lab();
+    lab.add_node_fault(slow, Duration::from_secs(600)).await.expect("it is a laboratory");
+    let mut puts = JoinSet::new();
+    for number in 0..400 {
+        let mut kv = node.kv.clone();
+        puts.spawn(async move { kv.put(put(&format!("key-{number}"), "1")).await });
+    }
+    eventually("the calls to wait", async || {
+        let page = metrics(cluster.admin_address(1)).await;
+        (!page.contains("quorate_overload_waiting 0")).then_some(())
+    })
+    .await;
+    let answer = node.kv.put(hurried(put("hurried", "1"))).await;
+    refused("a hurried put", answer, Code::ResourceExhausted, "OVERLOADED");
+    cluster.client().cluster().status(Default::default()).await.expect("it has a reserve");
+    assert!(!metrics(cluster.admin_address(1)).await.contains("quorate_overload_waiting 0"));
+    lab.clear_node_faults(Default::default()).await.expect("the disk is fast again");
+    for answer in puts.join_all().await {
+        answer.expect("it has waited");
+    }
+}
+
+#[tokio::test]
+async fn a_burst_of_large_puts_and_gets_waits_for_memory() {
+    let builder = Cluster::builder(1).program(PROGRAM).settings("buffer_memory = '64MiB'");
+    let cluster = settle(builder.start().await).await;
+    let kv = Node::of(&cluster, 1).await.kv;
+    // One connection's share is 16 MiB, and so is its window.
+    let value = bytes::Bytes::from(vec![7; 200_000]);
+    let put = PutRequest { key: "k".into(), value, ..Default::default() };
+    for answer in join_all((0..200).map(async |_| kv.clone().put(put.clone()).await)).await {
+        answer.expect("the put has waited");
+    }
+    let get = RangeRequest { key: "k".into(), ..Default::default() };
+    for answer in join_all((0..200).map(async |_| kv.clone().range(get.clone()).await)).await {
+        assert_eq!(answer.expect("the get has waited").into_inner().kvs[0].value, put.value);
+    }
 }
 
 /// Polling a lock without waiting costs as much as any other change.
@@ -85,7 +143,7 @@ async fn tries_for_a_lock_have_no_places_of_their_own() {
     for number in 0..12 {
         let (mut lock, name) = (node.lock.clone(), format!("lock-{number}"));
         let request = AcquireRequest { name, wait: span(0, 0), ..Default::default() };
-        tries.spawn(async move { lock.acquire(request).await });
+        tries.spawn(async move { lock.acquire(hurried(request)).await });
     }
     let mut over = 0;
     while over < 8 {

@@ -9,6 +9,7 @@ use quorate::{
             Access, CreateNamespaceRequest, CreateRoleRequest, CreateTokenRequest,
             CreateUserRequest, Grant, Kind, Mode, SetModeRequest,
         },
+        config::v1::{Format, GetRequest, PublishRequest},
         kv::v1::{RangeRequest, WatchRequest},
         sql::v1::{ExecuteRequest, ListQueriesRequest, QueryState, QueryStatus},
     },
@@ -24,9 +25,7 @@ use crate::{LIMIT, PROGRAM, eventually, sql::append, tls::metrics};
 
 /// A node with the namespaces `shop` and `bank`.
 async fn start(settings: &str) -> Cluster {
-    // A busy machine must cause no refusal.
-    let builder = Cluster::builder(1).program(PROGRAM).flags(["--overload-control", "fixed"]);
-    let cluster = builder.auth().settings(settings).start().await;
+    let cluster = Cluster::builder(1).program(PROGRAM).auth().settings(settings).start().await;
     for name in ["shop", "bank"] {
         let request = CreateNamespaceRequest { name: name.into(), ..Default::default() };
         cluster.client().auth().create_namespace(request).await.expect("a namespace");
@@ -123,7 +122,8 @@ async fn many_users_and_connections_take_no_streams_or_queries_from_another_tena
         ExecuteRequest { sql: "SELECT n FROM t EMIT CHANGES".into(), ..Default::default() };
     for (call, counts) in [
         (("sql.v1.SqlService/Execute", Some(framed(&select))), [9, 2, 4, 1]),
-        (("session.v1.SessionService/KeepAlive", None), [34, 9, 16, 1]),
+        // Renewals also have their reserve of 16.
+        (("session.v1.SessionService/KeepAlive", None), [34 + 9, 9 + 2, 16 + 4, 1]),
         (watch(), [34, 9, 16, 1]),
     ] {
         let mut all = Vec::new();
@@ -266,6 +266,18 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
     })
     .await;
     assert_eq!(status(shop, &last.name, QueryState::Paused).await.reason, "paused by PAUSE QUERY");
+}
+
+#[tokio::test]
+async fn the_author_of_a_document_is_its_caller_whatever_that_claims() {
+    let cluster = start("").await;
+    let configs = client(&cluster, &user(&cluster, "shop/a", &["shop/writer"]).await).configs();
+    let (name, author) = ("shop/settings".to_owned(), "admin".to_owned());
+    let format = Format::Text.into();
+    let request = PublishRequest { name: name.clone(), author, format, ..Default::default() };
+    configs.publish(request).await.expect("it is published");
+    let found = configs.get(GetRequest { name, ..Default::default() }).await.expect("it is read");
+    assert_eq!(found.document.expect("it exists").author, "shop/a");
 }
 
 #[tokio::test]

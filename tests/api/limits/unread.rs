@@ -11,10 +11,7 @@ use quorate::{
     pb::kv::v1::{PutRequest, RangeRequest},
     testing::Cluster,
 };
-use tokio::{
-    net::TcpStream,
-    task::{JoinHandle, JoinSet},
-};
+use tokio::{net::TcpStream, task::JoinHandle};
 
 use crate::{PROGRAM, eventually, raw_grpc::Node, settle, tls::metrics};
 
@@ -80,23 +77,18 @@ async fn buffered(cluster: &Cluster) -> usize {
     row.expect("it is exported").parse().expect("a number")
 }
 
-/// Waits until this many calls are rejected because of the limit, and checks that the node never
-/// uses more than a share in the meantime.
-async fn refused(cluster: &Cluster, codes: &mut JoinSet<Option<String>>, count: usize) {
-    const RESOURCE_EXHAUSTED: &str = "8";
-    let mut refused = 0;
-    eventually("what is too much to be refused", async || {
-        while let Some(code) = codes.try_join_next() {
-            assert_eq!(code.expect("no panic").as_deref(), Some(RESOURCE_EXHAUSTED));
-            refused += 1;
-        }
+/// Waits until `count` calls are open and the node holds half of a share for them. Checks that it never
+/// holds more than a share in the meantime.
+async fn stalled(cluster: &Cluster, method: &str, count: usize) {
+    let open = format!("method=\"{method}\"}} {count}\n");
+    eventually("the calls to wait", async || {
         let held = buffered(cluster).await;
-        // Calls that are being rejected count for a moment.
-        assert!(held <= SHARE + 4 * ANSWER, "{held} bytes are held for one connection");
-        (refused >= count).then_some(())
+        assert!(held <= SHARE, "{held} bytes are held for one connection");
+        let page = metrics(cluster.admin_address(1)).await;
+        let is_waiting = page.contains(&open) && page.contains("quorate_overload_in_flight 0\n");
+        (is_waiting && held >= SHARE / 2 - ANSWER).then_some(())
     })
     .await;
-    assert!(buffered(cluster).await > 0, "the others wait");
 }
 
 #[tokio::test]
@@ -111,15 +103,12 @@ async fn unread_responses_take_a_share_of_the_memory_and_no_more() {
     let list =
         || RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
     let ((requests, connection), message) = (closed_window(&cluster).await, framed(&list()));
-    let mut codes = JoinSet::new();
+    let mut unread = Vec::new();
     for _ in 0..300 {
-        let (answer, _) = send(&requests, "kv.v1.KvService/Range", &message, true).await;
-        codes.spawn(code(answer));
+        unread.push(send(&requests, "kv.v1.KvService/Range", &message, true).await);
     }
-    refused(&cluster, &mut codes, 300 - SHARE / ANSWER).await;
-    // The node may shed lists for a moment after so many calls.
-    let others = async || node.kv.clone().range(list()).await.ok();
-    let answer = eventually("others to be served", others).await;
+    stalled(&cluster, "Range", 300).await;
+    let answer = node.kv.range(list()).await.expect("others are served");
     assert_eq!(answer.into_inner().kvs.len(), 3);
     node.put("other", "1").await;
     connection.abort();
@@ -134,13 +123,11 @@ async fn requests_that_are_never_finished_take_a_share_of_the_memory_and_no_more
         PutRequest { key: "half".into(), value: vec![0; ANSWER].into(), ..Default::default() };
     let half = framed(&put).slice(..ANSWER / 2);
     let (requests, connection) = closed_window(&cluster).await;
-    let (mut codes, mut open) = (JoinSet::new(), Vec::new());
+    let mut open = Vec::new();
     for _ in 0..100 {
-        let (answer, body) = send(&requests, "kv.v1.KvService/Put", &half, false).await;
-        open.push(body);
-        codes.spawn(code(answer));
+        open.push(send(&requests, "kv.v1.KvService/Put", &half, false).await);
     }
-    refused(&cluster, &mut codes, 100 - 2 * SHARE / ANSWER - 1).await;
+    stalled(&cluster, "Put", 100).await;
     let mut node = Node::of(&cluster, 1).await;
     node.put("whole", "1").await;
     assert_eq!(node.get("half", false).await.expect("it reads"), None);
@@ -233,11 +220,9 @@ async fn requests_that_are_only_announced_keep_no_other_caller_out() {
         drop(connection);
     }
     eventually("all calls to wait", async || {
-        (buffered(&cluster).await >= 3_000 * 4_096).then_some(())
+        metrics(cluster.admin_address(1)).await.contains("method=\"Put\"} 4800\n").then_some(())
     })
     .await;
-    let node = Node::of(&cluster, 1).await;
-    // The node may shed calls for a moment after so many.
-    eventually("others to be served", async || node.kv.clone().put(put.clone()).await.ok()).await;
+    Node::of(&cluster, 1).await.kv.put(put).await.expect("others are served");
     assert!(buffered(&cluster).await < SHARE);
 }

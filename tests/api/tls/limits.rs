@@ -33,16 +33,21 @@ async fn closed(mut stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_is_closed_at_once_and_the_others_live() {
+async fn a_connection_too_many_learns_why_and_can_ask_for_the_status() {
     let cluster = one_node("connections_max = 2\nhandshake_timeout = \"1m\"").await;
     let connect = || TcpStream::connect(cluster.endpoint(1));
     let (first, second) = (connect().await.expect("open"), connect().await.expect("open"));
-    closed(connect().await.expect("accepted, and closed")).await;
+    let refusal = Node::of(&cluster, 1).await.kv.put(put("a", "1")).await.expect_err("it is full");
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    assert!(refusal.message().contains("limit of 2 open connections"), "{refusal}");
     counted(&cluster, 1, "quorate_connections_refused_total{listener=\"client\"}").await;
     assert!(cluster.log(1).contains("too many are open"), "{}", cluster.log(1));
-    counted(&cluster, 1, "quorate_connections_open{listener=\"client\"}").await;
-    drop((first, second));
     let cli = Cli::of(&cluster);
+    eventually("the status to name the setting", async || {
+        cli.run(&["status"]).await.stdout.contains("--connections-max").then_some(())
+    })
+    .await;
+    drop((first, second));
     eventually("a place to be free", async || {
         (cli.run(&["kv", "put", "a", "1"]).await.code == 0).then_some(())
     })

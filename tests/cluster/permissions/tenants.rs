@@ -25,8 +25,6 @@ pub(super) struct Tenants {
 
 impl Tenants {
     pub(super) async fn start(builder: ClusterBuilder) -> Self {
-        // These callers never retry, so a busy machine must cause no refusal.
-        let builder = builder.flags(["--overload-control", "fixed"]);
         let cluster = builder.program(PROGRAM).lab().start().await;
         let (token, secret) = new_token();
         let admin = Caller::new(&cluster.endpoint(1)).with(Some(&token));

@@ -56,9 +56,7 @@ impl Target {
         let builder = builder.program(program).etcd().kafka().xds().flagd().http();
         // The connections of these tests answer pings only while they are used.
         let flags = ["--dns-listen", "127.0.0.1:0", "--keepalive-interval", "10m"];
-        // Beside other tests, a busy machine must cause no refusal.
-        let control = if is_full_size() { "adaptive" } else { "fixed" };
-        let cluster = builder.flags(flags).flags(["--overload-control", control]).start().await;
+        let cluster = builder.flags(flags).start().await;
         let admin = Token::from_file(&cluster.token_file());
         let mut target = Self {
             cluster,

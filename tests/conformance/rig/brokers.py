@@ -80,8 +80,8 @@ class Topics:
 class Brokers(Nodes, Topics):
     """Nodes of which each has published its address."""
 
-    def __init__(self, test, count=3):
-        super().__init__(test, "kafka", count)
+    def __init__(self, test, count=3, flags=()):
+        super().__init__(test, "kafka", count, flags)
         self.servers = ",".join(self.addresses.values())
         admin = self.admin()
         eventually("all brokers", lambda: len(admin.list_topics(timeout=TIMEOUT).brokers) == count)

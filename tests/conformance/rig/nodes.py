@@ -34,8 +34,8 @@ def free_addresses(count):
 class Nodes(Cluster):
     """Nodes that end with the test. `addresses` has each one's address of `listener`, by its id."""
 
-    def __init__(self, test, listener, count=3):
-        super().__init__(count, listeners=[listener], directory=tempfile.mkdtemp(dir=os.environ["WORK"]))
+    def __init__(self, test, listener, count=3, flags=()):
+        super().__init__(count, flags=flags, listeners=[listener], directory=tempfile.mkdtemp(dir=os.environ["WORK"]))
         self.__enter__()
         test.addCleanup(self.__exit__)
         self.addresses = {node.id: node.listeners[listener] for node in self.nodes}

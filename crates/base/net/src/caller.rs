@@ -18,32 +18,26 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use crate::shares::Tenant;
 use quorate_types::lock;
 
-/// The resource of a quota.
+/// The resource of a budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
-    /// Reads and writes.
-    Calls,
-    /// Lock calls whose request was not read yet.
-    Acquires,
-    /// Lock calls that wait in a queue.
-    Waits,
-    /// Open streams.
-    Streams,
-    /// Open streams that keep sessions alive.
-    KeepAlives,
-    /// Health checks, and calls whose caller is not known yet.
-    Exempt,
-    /// Calls of reflection.
-    Reflection,
+    /// Work that runs now and ends by itself, such as a write or a read on a thread.
+    Work,
+    /// Calls that stay open: streams, and calls that wait.
+    Open,
+    /// The same, in the reserve for renewals and health checks.
+    Reserved,
     /// Bytes of unsent responses and unanswered requests.
     Bytes,
     /// Bytes that streams have read ahead of their readers.
     Queued,
+    /// Bytes of requests that have arrived, and wait unread.
+    Unread,
     /// The same as `Bytes`, for connections that have not authenticated.
     UnauthenticatedBytes,
     /// Bytes of the fixed state of connections and calls, which their number bounds.
     State,
-    /// Connections that have authenticated.
+    /// Connections of clients, except those in the budget of unauthenticated callers.
     Connections,
     /// SQL statements that are running.
     Statements,
@@ -52,15 +46,12 @@ pub enum Resource {
 #[cfg(test)]
 impl Resource {
     pub(crate) const ALL: [Self; RESOURCES] = [
-        Self::Calls,
-        Self::Acquires,
-        Self::Waits,
-        Self::Streams,
-        Self::KeepAlives,
-        Self::Exempt,
-        Self::Reflection,
+        Self::Work,
+        Self::Open,
+        Self::Reserved,
         Self::Bytes,
         Self::Queued,
+        Self::Unread,
         Self::UnauthenticatedBytes,
         Self::State,
         Self::Connections,
@@ -124,6 +115,8 @@ struct Shared {
     class: AtomicU8,
     /// Whether the pool keeps unauthenticated connections in budgets. Otherwise `class` is ignored.
     is_restricted: AtomicBool,
+    /// Whether it has a permit of the node's budget of connections.
+    is_counted: AtomicBool,
     is_blocked: AtomicBool,
     has_failed_signature: AtomicBool,
     call_bytes: AtomicUsize,
@@ -149,6 +142,8 @@ pub(crate) struct Usage {
     pub(crate) released: AtomicUsize,
     /// Notified when a part is released.
     pub(crate) returned: Notify,
+    /// Orders the connection's callers of [`Share::acquire`](crate::Share::acquire).
+    pub(crate) line: tokio::sync::Mutex<()>,
 }
 
 impl Caller {
@@ -259,6 +254,17 @@ impl Caller {
     /// Keeps a permit, in place of an earlier one, until the connection's socket closes.
     pub(crate) fn keep(&self, permit: Option<Box<dyn core::fmt::Debug + Send>>) {
         *lock(&self.0.kept) = permit;
+    }
+
+    /// Keeps a permit of the node's budget of connections, in place of an earlier one.
+    pub(crate) fn count_with(&self, permit: impl core::fmt::Debug + Send + 'static) {
+        self.keep(Some(Box::new(permit)));
+        self.0.is_counted.store(true, Relaxed);
+    }
+
+    /// Whether the connection counts against the node's limit of connections.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.0.is_counted.load(Relaxed)
     }
 
     /// Records that the connection is served without a credential. It has no time limit then.
@@ -382,7 +388,7 @@ impl Caller {
     }
 
     /// Wakes the connection's task, which then reports to its pool.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         lock(&self.0.task).iter().for_each(Waker::wake_by_ref);
     }
 
@@ -392,6 +398,12 @@ impl Caller {
 
     pub(crate) fn amount(&self, resource: Resource) -> usize {
         self.usage(resource).amount.load(Relaxed)
+    }
+
+    /// The bytes of its requests that wait unread.
+    #[must_use]
+    pub fn unread_bytes(&self) -> usize {
+        self.amount(Resource::Unread)
     }
 
     /// The bytes that count against the connection's budget.

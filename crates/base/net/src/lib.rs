@@ -6,6 +6,7 @@
 //! crate does not depend on gRPC methods or Raft.
 
 mod accept;
+mod budget;
 mod bundle;
 mod caller;
 mod client_config;
@@ -13,14 +14,12 @@ mod denials;
 mod dial;
 mod error;
 mod expiry;
-mod fair;
 mod fault;
 mod files;
 mod limits;
 mod memory;
 mod meter;
 mod probing;
-mod quota;
 pub mod scram;
 mod shares;
 #[cfg(test)]
@@ -31,20 +30,19 @@ mod validity;
 mod x509;
 
 pub use accept::{Connection, Incoming, ListenOptions, Pool, incoming};
+pub use budget::{Budget, Full, Permit, Share};
 pub use caller::{Caller, Resource};
 pub use client_config::{ClientPem, client_config, foreign_client_config, read_client_files};
 pub use denials::{Denial, DenialKind, DenialLog};
 pub use dial::{Dial, Dialled};
 pub use error::Error;
-pub use fair::{FairPermit, FairSemaphore};
 pub use fault::Fault;
 pub use files::TlsFiles;
 pub use limits::{ConnectionLimits, network_of};
 pub use memory::{ConnectionMemory, REFLECTION_SERVICE, call_bytes};
 pub use meter::Meter;
 pub use probing::{ProbeTrust, probe_config};
-pub use quota::{Full, Permit, Quota, Share};
-pub use shares::{Shares, Tenant};
+pub use shares::Tenant;
 pub use tls::Tls;
 pub use token::{Token, password, token_sha256};
 pub use validity::{is_valid_for, set_time_of_day};

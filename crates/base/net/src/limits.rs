@@ -5,6 +5,9 @@ use core::{
     time::Duration,
 };
 
+/// The most connections beyond the limit.
+const SURPLUS_MAX: usize = 128;
+
 /// What a limit for each address counts: an IPv4 address, or the /64 of IPv6, which one host often has.
 #[must_use]
 pub fn network_of(address: IpAddr) -> IpAddr {
@@ -33,4 +36,13 @@ pub struct ConnectionLimits {
     pub keepalive_interval: Duration,
     /// The time limit for the response to that probe.
     pub keepalive_timeout: Duration,
+}
+
+impl ConnectionLimits {
+    /// How many connections of clients are accepted beyond the limit, for a short time. They learn why
+    /// their calls are refused, and an operator can ask for the status. The oldest makes way.
+    #[must_use]
+    pub fn surplus_max(&self) -> usize {
+        self.connections_max.min(SURPLUS_MAX)
+    }
 }

@@ -1,13 +1,13 @@
-//! The memory that a node holds for its connections, and the quota that each of them uses.
+//! The memory that a node holds for its connections, and the budget that each of them uses.
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use crate::{Caller, Full, Quota, Resource, Share, Tenant};
+use crate::{Budget, Caller, Full, Resource, Share, Tenant};
 
-/// The maximum of a quota that only counts. Pools bound what is in it.
+/// The maximum of a budget that only counts. Pools bound what is in it.
 const UNLIMITED: usize = usize::MAX / 2;
 
 /// The memory of an open call with small headers: its tasks, and its state in h2 and tonic.
@@ -25,36 +25,39 @@ pub fn call_bytes(path: &str) -> usize {
     if path.starts_with(REFLECTION_SERVICE) { REFLECTION_CALL_BYTES } else { CALL_BYTES }
 }
 
-/// The quotas for the memory of connections. All listeners of a node share them.
+/// The budgets for the memory of connections. All listeners of a node share them.
 #[derive(Debug)]
 pub struct ConnectionMemory {
-    pub(crate) bytes: Arc<Quota>,
+    pub(crate) bytes: Arc<Budget>,
     /// Separate from `bytes`, because a message also needs those when it leaves its queue.
-    pub(crate) queued: Arc<Quota>,
-    pub(crate) guests_queued: Arc<Quota>,
-    unauthenticated: Arc<Quota>,
-    state: Arc<Quota>,
+    pub(crate) queued: Arc<Budget>,
+    pub(crate) guests_queued: Arc<Budget>,
+    /// The beginnings of the requests that wait for `bytes`, or for their handlers.
+    pub(crate) unread: Arc<Budget>,
+    unauthenticated: Arc<Budget>,
+    state: Arc<Budget>,
     /// The pool for clients sets its maximum.
-    pub(crate) connections: Arc<Quota>,
+    pub(crate) connections: Arc<Budget>,
     is_enforced: AtomicBool,
 }
 
 impl ConnectionMemory {
-    /// Quotas with this many bytes for the messages of authenticated callers.
+    /// Budgets with this many bytes for the messages of authenticated callers.
     #[must_use]
     pub fn new(buffer_bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            bytes: Quota::new(Resource::Bytes, buffer_bytes_max),
-            queued: Quota::new(Resource::Queued, buffer_bytes_max),
-            guests_queued: Quota::new(Resource::Queued, buffer_bytes_max / 32),
-            unauthenticated: Quota::new(Resource::UnauthenticatedBytes, UNLIMITED),
-            state: Quota::new(Resource::State, UNLIMITED),
-            connections: Quota::new(Resource::Connections, UNLIMITED),
+            bytes: Budget::new(Resource::Bytes, buffer_bytes_max),
+            queued: Budget::new(Resource::Queued, buffer_bytes_max),
+            guests_queued: Budget::new(Resource::Queued, buffer_bytes_max / 32),
+            unread: Budget::new(Resource::Unread, buffer_bytes_max),
+            unauthenticated: Budget::new(Resource::UnauthenticatedBytes, UNLIMITED),
+            state: Budget::new(Resource::State, UNLIMITED),
+            connections: Budget::new(Resource::Connections, UNLIMITED),
             is_enforced: AtomicBool::new(false),
         })
     }
 
-    /// Quotas that only count.
+    /// Budgets that only count.
     #[must_use]
     pub fn unlimited() -> Arc<Self> {
         Self::new(UNLIMITED)
@@ -71,38 +74,64 @@ impl ConnectionMemory {
         self.is_enforced.load(Relaxed)
     }
 
+    /// Counts a client's connection, unless it must authenticate first. Until this succeeds, the
+    /// connection stays in the budget of unauthenticated callers.
+    ///
+    /// # Errors
+    /// If the node has too many connections.
+    pub fn admit(&self, caller: &Caller) -> Result<(), Full> {
+        if self.is_enforced() {
+            caller.set_restricted(true);
+            return Ok(());
+        }
+        let counted = if caller.is_counted() {
+            Ok(())
+        } else {
+            self.connections.of(None).take(1).map(|permit| caller.count_with(permit))
+        };
+        caller.set_restricted(counted.is_err());
+        counted
+    }
+
     /// Counts a client's connection against the share of the tenant whose credential it has shown first,
     /// and [authenticates](Caller::authenticate) it.
     ///
     /// # Errors
-    /// If the tenant has too many while clients need a credential. The connection stays among the
-    /// unauthenticated ones.
+    /// If the node has too many, or the tenant while clients need a credential. The connection stays
+    /// among the unauthenticated ones.
     pub fn authenticate(&self, caller: &Caller, tenant: Tenant) -> Result<(), Full> {
-        // The pool bounds the total.
-        let permit = self.connections.of(None).count(1);
+        let share = self.connections.of(None);
+        let permit = if caller.is_counted() { share.count(1) } else { share.take(1)? };
         // It counts in any mode, because it stays open when permissions are enforced later.
         let assigned = permit.assign(tenant);
         if self.is_enforced() {
             assigned?;
             caller.set_tenant(tenant);
         }
-        caller.keep(Some(Box::new(permit)));
+        caller.count_with(permit);
         caller.authenticate();
         Ok(())
     }
 
-    /// The quota for the messages of a connection, as it is classified now.
+    /// The budget for the messages of a connection, as it is classified now.
     #[must_use]
     pub fn bytes(&self, caller: Option<&Caller>) -> Share {
         let is_budgeted = caller.is_some_and(Caller::is_budgeted);
-        Quota::of(if is_budgeted { &self.unauthenticated } else { &self.bytes }, caller)
+        Budget::of(if is_budgeted { &self.unauthenticated } else { &self.bytes }, caller)
     }
 
-    /// The quota for bytes that a connection's streams read ahead of their readers.
+    /// The budget for bytes that a connection's streams read ahead of their readers.
     #[must_use]
     pub fn queued(&self, caller: Option<&Caller>) -> Share {
         let is_budgeted = caller.is_some_and(Caller::is_budgeted);
-        Quota::of(if is_budgeted { &self.guests_queued } else { &self.queued }, caller)
+        Budget::of(if is_budgeted { &self.guests_queued } else { &self.queued }, caller)
+    }
+
+    /// The budget for the bytes of a connection's requests that wait unread.
+    #[must_use]
+    pub fn unread(&self, caller: Option<&Caller>) -> Share {
+        let is_budgeted = caller.is_some_and(Caller::is_budgeted);
+        Budget::of(if is_budgeted { &self.unauthenticated } else { &self.unread }, caller)
     }
 
     /// The count of the fixed state of a connection and of its calls.
@@ -114,7 +143,7 @@ impl ConnectionMemory {
     /// The bytes of all messages in buffers.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.bytes.taken() + self.unauthenticated.taken()
+        self.bytes.taken() + self.unread.taken() + self.unauthenticated.taken()
     }
 
     /// The bytes of the fixed state of all connections and calls.

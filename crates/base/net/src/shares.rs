@@ -1,4 +1,4 @@
-//! Divides a limit of a node among its tenants.
+//! Divides a [`Budget`](crate::Budget) among the tenants.
 //!
 //! Each tenant has a share that no other tenant can take: the namespaces divide half of the limit evenly,
 //! and the users without a namespace have a sixteenth. Another sixteenth is reserved for administrators.
@@ -81,7 +81,7 @@ const fn reserve(max: usize) -> usize {
 }
 
 /// What each tenant holds of one limit. The owner of the limit counts the total, and enforces it.
-pub struct Shares {
+pub(crate) struct Shares {
     held: Box<[AtomicUsize]>,
     /// The highest index that was ever used.
     highest: AtomicUsize,
@@ -96,7 +96,7 @@ impl Default for Shares {
 
 impl Shares {
     /// Counts an amount, whatever the tenant's limit is.
-    pub fn add(&self, tenant: Tenant, amount: usize) {
+    pub(crate) fn add(&self, tenant: Tenant, amount: usize) {
         let index = usize::from(tenant.index);
         if tenant.is_limited() {
             self.held[index].fetch_add(amount, Relaxed);
@@ -107,15 +107,14 @@ impl Shares {
     }
 
     /// Releases what [`Shares::add`] has counted.
-    pub fn release(&self, tenant: Tenant, amount: usize) {
+    pub(crate) fn release(&self, tenant: Tenant, amount: usize) {
         if tenant.is_limited() {
             self.held[usize::from(tenant.index)].fetch_sub(amount, Relaxed);
         }
     }
 
     /// What a tenant holds.
-    #[must_use]
-    pub fn held(&self, tenant: Tenant) -> usize {
+    pub(crate) fn held(&self, tenant: Tenant) -> usize {
         self.held[usize::from(tenant.index)].load(Relaxed)
     }
 
@@ -124,7 +123,7 @@ impl Shares {
     ///
     /// # Errors
     /// The tenant's current limit.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         tenant: Tenant,
         more: usize,
@@ -140,8 +139,7 @@ impl Shares {
     }
 
     /// The most that a tenant may hold while `total` of `max` is in use: its share, and what it may borrow.
-    #[must_use]
-    pub fn limit(&self, tenant: Tenant, total: usize, max: usize) -> usize {
+    pub(crate) fn limit(&self, tenant: Tenant, total: usize, max: usize) -> usize {
         if !tenant.is_limited() {
             return max;
         }
@@ -162,19 +160,6 @@ impl Shares {
         let left = if count > 1 { borrowable / 4 } else { 0 };
         // With many namespaces a share is less than one unit.
         (share + borrowable - left).max(available.min(1))
-    }
-
-    /// Whether a tenant is inside its share of `max`, while another one is above its own. What `total` has
-    /// beyond the tenants' parts belongs to administrators.
-    pub(crate) fn is_crowded_out(&self, tenant: Tenant, total: usize, max: usize) -> bool {
-        let own = if tenant.is_limited() {
-            self.held(tenant)
-        } else {
-            total.saturating_sub(self.others(tenant).map(|(_, held)| held).sum())
-        };
-        let share = |index| Tenant { index, namespaces: tenant.namespaces.max(1) }.share(max);
-        own < tenant.share(max).max(1)
-            && self.others(tenant).any(|(index, held)| held > share(index).max(1))
     }
 
     /// What each other tenant holds, by index.

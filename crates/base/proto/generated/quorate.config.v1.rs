@@ -17,7 +17,7 @@ pub struct Document {
     /// The JSON Schema that the content satisfies; empty if there is none. Omitted by History and List.
     #[prost(string, tag = "5")]
     pub schema: ::prost::alloc::string::String,
-    /// Who published it, according to the client.
+    /// Who published it: the caller's user. Without a credential, it is what the client has claimed.
     #[prost(string, tag = "6")]
     pub author: ::prost::alloc::string::String,
     /// Why it was published.
@@ -65,7 +65,7 @@ pub struct PublishRequest {
     /// The version that the document must have; 0 if it must not exist. If absent, any.
     #[prost(uint64, optional, tag = "5")]
     pub expected_version: ::core::option::Option<u64>,
-    /// Who publishes it: at most 256 bytes. It is not verified.
+    /// Who publishes it: at most 256 bytes. With a credential, the caller's user replaces it.
     #[prost(string, tag = "6")]
     pub author: ::prost::alloc::string::String,
     /// Why: at most 1,024 bytes.

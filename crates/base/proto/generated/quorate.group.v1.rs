@@ -333,7 +333,8 @@ pub struct Progress {
     /// `lag`, `open_count` and `parked_count` may be too high, and `missed_count` too low.
     #[prost(bool, tag = "8")]
     pub provisional: bool,
-    /// Whether it takes no further events in, because 10,000 are open or parked.
+    /// Whether it takes no further events in, because 10,000 are open or parked, or because
+    /// 200,000 more wait for an earlier event with their key.
     #[prost(bool, tag = "9")]
     pub full: bool,
 }

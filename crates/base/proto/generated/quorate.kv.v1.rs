@@ -558,7 +558,7 @@ pub mod request_op {
         #[prost(message, tag = "3")]
         DeleteRange(super::DeleteRangeRequest),
         /// Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
-        /// are shorter than 128 by the longest list of each transaction around it. All levels together
+        /// are shorter than the limit by the longest list of each transaction around it. All levels together
         /// have about 250,000 comparisons and operations by default (--buffer-memory).
         #[prost(message, tag = "4")]
         Txn(super::TxnRequest),
@@ -617,10 +617,10 @@ pub struct TxnRequest {
     /// All must match for `success` to run; an empty list matches.
     #[prost(message, repeated, tag = "1")]
     pub compare: ::prost::alloc::vec::Vec<Compare>,
-    /// Runs if all comparisons match; at most 128 operations.
+    /// Runs if all comparisons match; at most WriteLimits.operations.
     #[prost(message, repeated, tag = "2")]
     pub success: ::prost::alloc::vec::Vec<RequestOp>,
-    /// Runs if a comparison does not match; at most 128 operations.
+    /// Runs if a comparison does not match; at most WriteLimits.operations.
     #[prost(message, repeated, tag = "3")]
     pub failure: ::prost::alloc::vec::Vec<RequestOp>,
     /// Makes retries safe; as in PutRequest.
@@ -834,11 +834,11 @@ impl ::prost::Name for CompactResponse {
         "/quorate.kv.v1.CompactResponse".into()
     }
 }
-/// How much history of keys is kept. With neither field, it is kept until a client compacts it.
+/// How much history of keys is kept. Without a limit, it is kept until a client compacts it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retention {
     /// The limit.
-    #[prost(oneof = "retention::Limit", tags = "1, 2")]
+    #[prost(oneof = "retention::Limit", tags = "1, 2, 3")]
     pub limit: ::core::option::Option<retention::Limit>,
 }
 /// Nested message and enum types in `Retention`.
@@ -852,6 +852,10 @@ pub mod retention {
         /// The revisions of at least this long, and of at most a tenth longer; 1 s to 10 years.
         #[prost(message, tag = "2")]
         Age(::prost_types::Duration),
+        /// The changes of about this size at most; from 1 MiB. At the size, the older half is compacted.
+        /// A change counts as its key, its value and 64 bytes.
+        #[prost(uint64, tag = "3")]
+        Bytes(u64),
     }
 }
 impl ::prost::Name for Retention {
@@ -951,6 +955,9 @@ pub struct WriteLimits {
     /// 256 MiB.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// The length of each list of a transaction, from 128 to 2,048. A new cluster has 128.
+    #[prost(uint64, tag = "3")]
+    pub operations: u64,
 }
 impl ::prost::Name for WriteLimits {
     const NAME: &'static str = "WriteLimits";
@@ -974,6 +981,9 @@ pub struct SetWriteLimitsRequest {
     /// Makes retries safe; as in PutRequest.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// The new number of operations; 0 keeps it.
+    #[prost(uint64, tag = "4")]
+    pub operations: u64,
 }
 impl ::prost::Name for SetWriteLimitsRequest {
     const NAME: &'static str = "SetWriteLimitsRequest";
@@ -1274,7 +1284,7 @@ pub mod kv_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
-        /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+        /// revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
         /// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
         /// these cases. The response has the limits of that to a deletion.
         pub async fn txn(
@@ -1350,7 +1360,7 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Compact"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+        /// Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB.
         pub async fn set_retention(
             &mut self,
             request: impl tonic::IntoRequest<super::SetRetentionRequest>,
@@ -1533,7 +1543,7 @@ pub mod kv_service_server {
             tonic::Status,
         >;
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
-        /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+        /// revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
         /// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
         /// these cases. The response has the limits of that to a deletion.
         async fn txn(
@@ -1558,7 +1568,7 @@ pub mod kv_service_server {
             &self,
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
-        /// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+        /// Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB.
         async fn set_retention(
             &self,
             request: tonic::Request<super::SetRetentionRequest>,

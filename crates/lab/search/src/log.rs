@@ -120,6 +120,7 @@ impl Log {
         }
         MachineConfig {
             retained_revisions: 10 * scale,
+            retained_key_bytes: 0,
             limits: Limits { keys: 40 * scale, bytes: 4_000 * scale, released: scale },
             remembered_requests: 20 * scale,
             kept_decisions: scale,

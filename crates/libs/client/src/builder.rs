@@ -225,8 +225,8 @@ impl ClientBuilder {
     /// time limit; `None` disables it.
     ///
     /// The default is the maximum that a node accepts, so larger bursts wait here. The limit is
-    /// not adaptive, because the nodes' limit is: they know which calls are important
-    /// (`--overload-control`), and calls that they reject are retried within the budget. If the
+    /// not adaptive, because the nodes' limit is: they know which calls are important,
+    /// and calls that they reject are retried within the budget. If the
     /// queue is full, or a call waited too long, it fails with RESOURCE_EXHAUSTED and the reason `LIMIT_REACHED`.
     /// Streams, calls that wait for a lock and the renewals of guards do not count. See
     /// [`Client::concurrency_limit`].

@@ -116,7 +116,7 @@ impl Api {
             return Err(refusal(Reason::NoQuorum, message));
         }
         if let Some(connection) = &call.connection {
-            self.note_rights(connection, &call.principal, &rights, call.operation.class)?;
+            self.note_rights(connection, &call.principal, &rights, call.operation)?;
         }
         // The authorization of the request will report the same result.
         if *permission != Permission::OfRequest
@@ -349,7 +349,7 @@ impl Api {
         self.auth.enforce(&rights, authorization, call.label())?;
         // A login is a public call until here.
         if let Some(connection) = &call.connection {
-            self.note_rights(connection, &call.principal, &rights, call.operation.class)?;
+            self.note_rights(connection, &call.principal, &rights, call.operation)?;
         }
         Ok(rights)
     }

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use quorate_net::{FairSemaphore, Tenant};
+use quorate_net::{Budget, Resource, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -32,9 +32,9 @@ const VALIDATIONS_MAX: usize = 2;
 /// The permits of a node's reads. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
-    reads: Arc<FairSemaphore>,
-    hashes: Arc<FairSemaphore>,
-    validations: Arc<FairSemaphore>,
+    reads: Arc<Budget>,
+    hashes: Arc<Budget>,
+    validations: Arc<Budget>,
 }
 
 impl Default for Reads {
@@ -46,9 +46,9 @@ impl Default for Reads {
 impl Reads {
     fn new(reads_max: usize, hashes_max: usize) -> Self {
         Self {
-            reads: FairSemaphore::new(reads_max),
-            hashes: FairSemaphore::new(hashes_max),
-            validations: FairSemaphore::new(VALIDATIONS_MAX),
+            reads: Budget::new(Resource::Work, reads_max),
+            hashes: Budget::new(Resource::Work, hashes_max),
+            validations: Budget::new(Resource::Work, VALIDATIONS_MAX),
         }
     }
 
@@ -85,7 +85,7 @@ impl Reads {
 }
 
 async fn run<T: Send + 'static>(
-    permits: &Arc<FairSemaphore>,
+    permits: &Arc<Budget>,
     tenant: Tenant,
     view: View,
     read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
@@ -99,7 +99,7 @@ async fn run<T: Send + 'static>(
 type ErasedRead = Box<dyn FnOnce(&View) -> Result<Box<dyn Any + Send>, Refusal> + Send>;
 
 async fn run_erased(
-    permits: &Arc<FairSemaphore>,
+    permits: &Arc<Budget>,
     tenant: Tenant,
     view: View,
     read: ErasedRead,

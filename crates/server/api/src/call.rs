@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use crate::{
     auth::{denials::Label, guard::CallGuard, principal::Principal},
     limits::{
-        overload::{Overload, Slot, is_rejection},
-        quotas::Quotas,
+        budgets::Budgets,
+        overload::{Demand, is_rejection},
     },
-    operation::{Kind, Operation, Permission},
+    operation::{Class, Kind, Operation, Permission},
 };
 use quorate_metrics::Subject;
 use quorate_net::{Caller, Permit, Share, Tenant};
@@ -73,16 +73,16 @@ pub struct Call {
     pub(crate) principal: Principal,
     /// The deadline of the response; `None` is unlimited.
     pub(crate) deadline: Option<Instant>,
-    /// The permit for this kind of call; a stream holds it until it ends.
+    /// Counts the call as open; a stream holds it until it ends.
     pub(crate) permit: Option<Arc<Permit>>,
-    /// Whether the permit is from the budget of unauthenticated callers, and not from a tenant's
-    /// share.
+    /// Whether the call counts against the budget of unauthenticated callers, and not against a
+    /// tenant's share.
     pub(crate) is_unproven: bool,
-    /// The client's connection, which has quotas of its own.
+    /// Whether the call has time to wait for a slot or for memory.
+    pub(crate) is_patient: bool,
+    /// The client's connection, which has budgets of its own.
     pub(crate) connection: Option<Caller>,
-    /// `None` without overload control.
-    pub(crate) overload: Option<Arc<Overload>>,
-    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) budgets: Arc<Budgets>,
     /// The caller's rights when it was authenticated.
     pub(crate) rights: Option<Arc<Rights>>,
     /// Whose share of the node's limits the call uses.
@@ -163,76 +163,71 @@ impl Call {
             self.permit = Some(self.another_permit()?);
             self.is_unproven = false;
         }
-        match &self.permit {
-            Some(permit) => self.quotas.assign(permit, self.operation, tenant),
-            None => Ok(()),
+        if self.permit.as_ref().is_some_and(|permit| permit.assign(tenant).is_err()) {
+            // This fails too, unless the call may use the reserve.
+            self.permit = Some(self.another_permit()?);
         }
+        Ok(())
     }
 
     /// A permit for one more call of this kind.
     pub(crate) fn another_permit(&self) -> Result<Arc<Permit>, Refusal> {
-        let Operation { kind, class, .. } = *self.operation;
-        self.quotas.admit((kind, class), self.connection.as_ref(), self.tenant)
+        self.budgets.admit(self.operation, self.connection.as_ref(), self.tenant)
     }
 
-    /// Runs a call of a kind that may wait. One that does not wait must not use a permit for waiting
-    /// calls, and counts for overload control like any change.
+    /// A permit for the call while it waits.
+    pub(crate) fn waiting_permit(&self) -> Result<Arc<Permit>, Refusal> {
+        self.budgets.admit_streams(1, self.operation.class, self.connection.as_ref(), self.tenant)
+    }
+
+    /// Runs a call of a kind that may wait. One that does not wait takes a slot, like any change.
     pub(crate) async fn run_waiting<T, F: Future<Output = Result<T, Refusal>>>(
         mut self,
         waits: bool,
         run: impl FnOnce(Self) -> F,
     ) -> Result<T, Refusal> {
-        let slot = if waits {
-            self.admit_as_waiting()?;
-            None
-        } else {
-            self.admit_as_change()?.zip(self.overload.clone())
+        if waits {
+            return run(self.into_waiting()?).await;
+        }
+        let demand = Demand {
+            kind: Kind::Change,
+            class: self.operation.class,
+            tenant: self.tenant,
+            is_reserved: false,
+            is_patient: self.is_patient,
+            deadline: self.deadline,
         };
-        let allowed = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
+        let slot = self.budgets.slot(demand).await?;
+        self.permit = None;
         let result = run(self).await;
-        if let Some((slot, overload)) = slot {
-            overload.leave(slot, Kind::Change, is_rejection(&result), allowed);
+        if is_rejection(&result) {
+            slot.ignore();
         }
         result
     }
 
-    /// Converts a call that waits by means of several reads and watches. The call takes a permit
-    /// for waiting calls, and its steps are not shed.
+    /// Converts a call that waits, also by means of several reads and watches. It counts as open, and
+    /// overload refuses none of its steps.
     ///
     /// # Errors
-    /// `OVERLOADED` if too many calls wait.
+    /// `OVERLOADED` if too many calls are open.
     pub fn into_waiting(mut self) -> Result<Self, Refusal> {
-        self.admit_as_waiting()?;
-        Ok(Self { overload: None, ..self })
-    }
-
-    /// Exchanges the call's permit for one of the waiting calls.
-    fn admit_as_waiting(&mut self) -> Result<(), Refusal> {
-        self.permit = Some(self.quotas.wait(self.connection.as_ref(), self.tenant)?);
-        Ok(())
-    }
-
-    /// Exchanges the call's permit for a slot in the adaptive limit, which is returned. Without
-    /// overload control, the call takes a permit of the fixed limit for changes.
-    fn admit_as_change(&mut self) -> Result<Option<Slot>, Refusal> {
-        let class = self.operation.class;
-        if let Some(overload) = &self.overload {
-            let slot =
-                overload.acquire_slot(class, self.tenant).map_err(|why| why.refusal(class))?;
-            self.permit = None;
-            return Ok(Some(slot));
+        if !self.permit.as_ref().is_some_and(|permit| self.budgets.open.has_issued(permit)) {
+            self.permit = Some(self.waiting_permit()?);
         }
-        self.permit = Some(self.quotas.admit((Kind::Change, class), None, self.tenant)?);
-        Ok(None)
+        Ok(Self { is_patient: true, ..self })
     }
 
-    /// The memory quota for data that this call's stream reads ahead of its reader.
+    /// The memory budget for data that this call's stream reads ahead of its reader.
     pub(crate) fn queued_bytes(&self) -> Share {
-        self.quotas.queued_bytes(self.connection.as_ref()).for_tenant(self.tenant)
+        self.budgets.memory.queued(self.connection.as_ref()).for_tenant(self.tenant)
     }
 
-    /// Admits or sheds a call that turns out to read much data, like other lists.
+    /// Refuses a call that turns out to read much data, if it cannot wait and the node is busy.
     pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
-        self.overload.as_deref().map_or(Ok(()), |overload| overload.admit_list(self.tenant))
+        if self.is_patient || self.budgets.overload.has_space_for_list(self.tenant) {
+            return Ok(());
+        }
+        Err(self.budgets.refuse_call(Class::Lists))
     }
 }

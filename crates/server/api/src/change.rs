@@ -14,8 +14,10 @@ use crate::{
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal, command::Op, outcome},
+    kv::v1::TxnRequest,
     refusal,
 };
+use quorate_replica::to_refusal;
 use quorate_runtime::boxed;
 use quorate_state_machine::{
     Limits, Precheck, Rights, Scans, View, may_wait, only_reads, policy, validate,
@@ -140,11 +142,33 @@ impl Api {
         }
     }
 
-    /// Refuses a command that is invalid in any state.
+    /// Refuses a command that is invalid in any state, or too long for this cluster.
     fn check_command(&self, op: &Op, precheck: Precheck<'_>) -> Result<(), Refusal> {
         self.check_instance(precheck)?;
         validate(op)?;
+        let keys = match op {
+            Op::Txn(request) => Some(request),
+            Op::Write(request) => request.keys.as_deref(),
+            Op::CommitTransaction(request) => request.keys.as_deref(),
+            _ => None,
+        };
+        keys.map_or(Ok(()), |keys| self.check_operations(keys))?;
         check_addresses(op)
+    }
+
+    /// Refuses a transaction with more operations than the cluster allows.
+    pub(crate) fn check_operations(&self, txn: &TxnRequest) -> Result<(), Refusal> {
+        self.node.view().check_operations(txn).map_err(to_refusal)
+    }
+
+    /// The longest list of a transaction that the cluster allows.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn operations_max(&self, call: &Call) -> Result<usize, Refusal> {
+        let read = |view: &View| view.write_limits().map_err(to_refusal);
+        let limits = self.node.read(call.deadline, read).await?.limits;
+        Ok(limits.unwrap_or_default().operations as usize)
     }
 
     /// Proposes the command of an operation that may wait, such as for a lock. The wait ends if the
@@ -184,8 +208,8 @@ impl Api {
         if work <= Limits::default().keys {
             return Ok(());
         }
-        let namespace = rights.home().map_or("", |home| &home.name);
+        let tenant = self.tenants.of_user(rights)?;
         let work = u32::try_from(work).unwrap_or(PACED_WORK_MAX);
-        self.large_writes.wait(namespace, work, call.deadline).await
+        self.large_writes.wait(tenant, work, call.deadline).await
     }
 }

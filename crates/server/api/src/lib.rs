@@ -3,7 +3,7 @@
 //! A front end describes a call and its credential as an [`Arrival`], and passes it to
 //! [`Admission::admit`] and the [`AdmittedCall`] to [`Api::authenticate`]. With that [`Call`] it asks
 //! for a [change](Api::change), a [read](Api::read) or a [watch](Api::watch), inside [`Ticket::run`].
-//! Permissions, quotas, overload control, deadlines, memory accounting, forwarding and the drain
+//! Permissions, budgets, overload control, deadlines, memory accounting, forwarding and the drain
 //! happen here, once for all protocols.
 //! Every failure is a [`Refusal`], which the front end translates. This crate knows no transport,
 //! and gives no front end access to the replica (decision 36).
@@ -54,11 +54,7 @@ pub use change::Change;
 pub use documents::spring;
 pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerReads, PeerResponse};
-pub use limits::{
-    overload::{OverloadCause, OverloadControl},
-    quotas::Limits,
-    tenants::Tenants,
-};
+pub use limits::{budgets::Limits, tenants::Tenants};
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};

@@ -21,7 +21,7 @@ use crate::{
     forward::PeerReads,
     joining,
     limits::{
-        fetch_locks::FetchLocks, large_writes::LargeWrites, quotas::Limits, tenants::Tenants,
+        budgets::Limits, fetch_locks::FetchLocks, large_writes::LargeWrites, tenants::Tenants,
         topic_names::TopicNames,
     },
     peers::Peers,
@@ -29,7 +29,6 @@ use crate::{
     sql_pool::Pool,
 };
 use quorate_metrics::{Metrics, Subject};
-use quorate_net::FairSemaphore;
 use quorate_proto::{
     command::v1::{Outcome, Reason, Refusal, command, outcome},
     config::v1::EffectiveResponse,
@@ -108,8 +107,6 @@ pub struct Api {
     pub(crate) problems: Arc<Scan>,
     pub(crate) surveys: Surveys,
     pub(crate) topic_names: TopicNames,
-    /// The renewals that all streams have in flight.
-    pub(crate) renewals: Arc<FairSemaphore>,
     pub(crate) backups: Arc<Semaphore>,
     pub(crate) settings: ArcSwap<EffectiveResponse>,
 }
@@ -149,7 +146,6 @@ impl Api {
             fetches: FetchLocks::default(),
             surveys: Surveys::default(),
             topic_names: TopicNames::default(),
-            renewals: FairSemaphore::new(limits.calls_max),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             settings: ArcSwap::default(),
         })

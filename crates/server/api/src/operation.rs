@@ -1,6 +1,10 @@
 //! What the request layer must know of a call before its request is read.
 
-use quorate_proto::auth::v1::{self as auth, Access};
+use quorate_proto::{
+    Unary as _,
+    auth::v1::{self as auth, Access},
+    cluster::v1::{ListMembersRequest, ListProblemsRequest, StatusRequest},
+};
 use quorate_replica::Needs;
 use quorate_state_machine::{Names, Require, RequiredAccess, Requirement, Requires};
 
@@ -36,7 +40,7 @@ impl Kind {
     }
 }
 
-/// The importance of a call. The first class is shed last.
+/// The importance of a call under overload, the highest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// Renewals of sessions, held locks and instances, and leadership transfers.
@@ -101,7 +105,7 @@ pub struct Operation {
     pub name: &'static str,
     /// Decides which limit applies, and whether there is a default deadline.
     pub kind: Kind,
-    /// Decides when the operation is shed under overload.
+    /// Decides whether the operation may use the reserve under overload.
     pub class: Class,
     /// Whether the operation gets time to complete when the node drains, because its outcome would
     /// otherwise be unknown. Other calls end immediately, and clients continue at another node.
@@ -123,5 +127,20 @@ impl Operation {
             Kind::Read | Kind::Change | Kind::Exempt | Kind::HealthWatch => Needs::Nothing,
         };
         Self { name, kind, class, completes: true, needs, permission }
+    }
+
+    /// Whether `quorate status` calls the operation.
+    pub(crate) fn is_status(&self) -> bool {
+        const PATHS: [&str; 3] = [
+            ListProblemsRequest::METHOD.path,
+            StatusRequest::METHOD.path,
+            ListMembersRequest::METHOD.path,
+        ];
+        self.class == Class::Locks && PATHS.contains(&self.name)
+    }
+
+    /// Whether the operation has a reserve, so that other calls cannot delay it.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.class == Class::Sessions || self.is_status()
     }
 }

@@ -36,7 +36,7 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
     /// Checks the request before the state is read.
     ///
     /// # Errors
-    /// If the request is invalid in any state, or is shed.
+    /// If the request is invalid in any state, or is refused as a list.
     fn check(&self, _call: &Call) -> Result<(), Refusal> {
         Ok(())
     }
@@ -90,6 +90,7 @@ trait AnyRead: Any + Forwardable + Requires {
     fn run_short(&self, view: &View) -> Option<Result<AnyResponse, Refusal>>;
     fn awaited_views(&self) -> (&[String], u64);
     fn completed(&self, response: AnyResponse, api: &Api) -> AnyResponse;
+    fn response_bytes(&self, response: &AnyResponse) -> usize;
 }
 
 impl<R: Read> AnyRead for R {
@@ -121,6 +122,10 @@ impl<R: Read> AnyRead for R {
     fn completed(&self, mut response: AnyResponse, api: &Api) -> AnyResponse {
         R::complete(response.downcast_mut().expect("this request has returned it"), api);
         response
+    }
+
+    fn response_bytes(&self, response: &AnyResponse) -> usize {
+        response.downcast_ref::<R::Response>().expect("this request has returned it").encoded_len()
     }
 }
 
@@ -183,42 +188,60 @@ impl Api {
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
-        let response = self.read_any(Arc::new(request), call).await?;
+        let response = self.read_within_memory(Arc::new(request), call).await?;
         Ok(*response.downcast().expect("a request gets a response of its own type"))
     }
 
-    async fn read_any(
+    /// Reads again if there is no memory for the response. So a read that waits holds none.
+    async fn read_within_memory(
         &self,
         request: Arc<dyn AnyRead>,
         call: Call,
     ) -> Result<AnyResponse, Refusal> {
-        if call.origins.is_some() && self.may_be_lost(&*request, &call) {
-            boxed(self.check_numbers(&kept(&*request), &*request, &call)).await?;
+        let mut memory = None;
+        loop {
+            let response = self.read_any(&request, &call).await?;
+            let bytes = request.response_bytes(&response);
+            if memory.is_some() || !call.lacks_memory_for(bytes) {
+                return Ok(response);
+            }
+            drop(response);
+            memory = Some(boxed(call.wait_for_memory(bytes)).await?);
+        }
+    }
+
+    async fn read_any(
+        &self,
+        request: &Arc<dyn AnyRead>,
+        call: &Call,
+    ) -> Result<AnyResponse, Refusal> {
+        if call.origins.is_some() && self.may_be_lost(&**request, call) {
+            boxed(self.check_numbers(&kept(&**request), &**request, call)).await?;
         }
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.
             let local = self.catch_up(call.deadline, Needs::Leader);
-            let source = forward::find(&*self.peer_reads, &*request, &call, local).await;
+            let source = forward::find(&*self.peer_reads, &**request, call, local).await;
             if let ReadSource::Peer(response) =
-                source.map_err(|why| self.refused_by_peer(&call, why))?
+                source.map_err(|why| self.refused_by_peer(call, why))?
             {
                 return Ok(response);
             }
         } else {
             self.try_to_reach(request.required_revision()).await;
         }
-        let view = self.authorized_view(self.node.view(), &call, &*request);
+        let view = self.authorized_view(self.node.view(), call, &**request);
         let result = match view.as_ref().ok().and_then(|view| request.run_short(view)) {
             Some(result) => {
                 drop(view);
                 result.map(|response| request.completed(response, self))
             }
-            None => boxed(self.read_on_thread(view, &request, &call)).await,
+            None => boxed(self.read_on_thread(view, request, call)).await,
         };
         match result {
             Ok(response) => Ok(response),
-            Err(refusal) => boxed(self.read_again(&request, refusal, call)).await,
+            Err(refusal) => boxed(self.read_again(request, refusal, call)).await,
         }
     }
 
@@ -227,20 +250,18 @@ impl Api {
         &self,
         request: &Arc<dyn AnyRead>,
         mut refusal: Refusal,
-        mut call: Call,
+        call: &Call,
     ) -> Result<AnyResponse, Refusal> {
         loop {
             let reason = refusal.reason();
             let result = if awaits_repair(&refusal) {
-                self.read_damaged(request, refusal, &call).await
+                self.read_damaged(request, refusal, call).await
             } else if reason == Reason::ViewBehind {
-                // The wait takes another permit.
-                call.permit = None;
                 let (names, min_position) = request.awaited_views();
-                let view = self.await_views(names, min_position, &**request, &call).await?;
+                let view = self.await_views(names, min_position, &**request, call).await?;
                 match request.run_short(&view) {
                     Some(result) => result.map(|response| request.completed(response, self)),
-                    None => self.read_on_thread(Ok(view), request, &call).await,
+                    None => self.read_on_thread(Ok(view), request, call).await,
                 }
             } else {
                 return Err(refusal);

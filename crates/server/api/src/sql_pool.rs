@@ -22,11 +22,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{
-    quotas::scope,
+    budgets::too_many,
     sql_memory::{Held, SqlMemory},
 };
-use quorate_metrics::{Metrics, QueryKind};
-use quorate_net::{Caller, Full, Permit, Quota, Resource, Tenant};
+use crate::operation::Class;
+use quorate_metrics::{Limit, Metrics, QueryKind};
+use quorate_net::{Budget, Caller, Permit, Resource, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -64,8 +65,8 @@ struct PoolState {
     threads: Background,
     limits: SqlLimits,
     metrics: Metrics,
-    statements: Arc<Quota>,
-    spare: Arc<Quota>,
+    statements: Arc<Budget>,
+    spare: Arc<Budget>,
     usage: Mutex<Usage>,
 }
 
@@ -88,8 +89,8 @@ impl Pool {
     /// If the system refuses one.
     pub fn start(limits: SqlLimits, metrics: Metrics) -> io::Result<Self> {
         let threads = Background::start("sql", THREADS_MAX)?;
-        let statements = Quota::new(Resource::Statements, limits.queries_max);
-        let spare = Quota::new(Resource::Statements, SPARE_STATEMENTS);
+        let statements = Budget::new(Resource::Statements, limits.queries_max);
+        let spare = Budget::new(Resource::Statements, SPARE_STATEMENTS);
         Ok(Self(Arc::new(PoolState {
             threads,
             limits,
@@ -141,17 +142,8 @@ impl Pool {
         caller: Option<&Caller>,
         tenant: Tenant,
     ) -> Result<Lease, Refusal> {
-        let permit = self.0.statements.of(caller).for_tenant(tenant).take(1).map_err(|full| {
-            let (scope, limit) = scope(full);
-            let reached = match full {
-                Full::Tenant { max, .. } => format!(
-                    "the caller's namespace has used its share of this node's {max} queries, now {limit}"
-                ),
-                _ => format!("this {scope} runs {limit} queries already"),
-            };
-            let message = format!("{reached}: end one, or raise --sql-queries-max");
-            refusal(Reason::Overloaded, message).with("limit", limit).with("scope", scope)
-        });
+        let permit = self.0.statements.of(caller).for_tenant(tenant).take(1);
+        let permit = permit.map_err(|full| too_many(full, Limit::Queries, Class::Lists));
         let (permit, refusal) = match permit {
             Ok(permit) => (permit, None),
             Err(refusal) => (
@@ -245,7 +237,9 @@ struct Signals {
 impl Lease {
     /// Fails if the statement was admitted beyond the limit.
     pub(crate) fn may_select(&self) -> Result<(), Refusal> {
-        self.0.refusal.clone().map_or(Ok(()), Err)
+        let Some(refusal) = &self.0.refusal else { return Ok(()) };
+        self.0.pool.0.metrics.record_overload_refused(Class::Lists.name(), Limit::Queries);
+        Err(refusal.clone())
     }
 
     /// Runs a job, and fails if it panics. If the future is dropped, [`Lease::pace`] ends the job.

@@ -24,9 +24,6 @@ use quorate_proto::kv::v1::{
     whole_range::SortBy,
 };
 
-/// The longest list of a transaction, added to the longest lists of those around it.
-const OPERATIONS_MAX: usize = 128;
-
 impl Translator {
     /// The header of a response at this revision.
     pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
@@ -131,12 +128,9 @@ pub(crate) fn deletion(
     Ok(kv::DeleteRangeRequest { key: required(key)?, range_end, prev_kv, ..Default::default() })
 }
 
-/// Leaves the search for keys that are written twice to the request layer; etcd does that last too.
-pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, EtcdError> {
-    nested_txn(request, OPERATIONS_MAX)
-}
-
-fn nested_txn(request: pb::TxnRequest, max: usize) -> Result<kv::TxnRequest, EtcdError> {
+/// `max` is the longest list, added to the longest lists of the transactions around it. Leaves the
+/// search for keys that are written twice to the request layer; etcd does that last too.
+pub(crate) fn txn(request: pb::TxnRequest, max: usize) -> Result<kv::TxnRequest, EtcdError> {
     let pb::TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
     let left = max.checked_sub(longest).ok_or(status::TOO_MANY_OPERATIONS)?;
@@ -161,7 +155,7 @@ fn operation(op: pb::RequestOp, max: usize) -> Result<kv::RequestOp, EtcdError> 
         }
         Request::RequestPut(inner) => Native::Put(put(inner)?),
         Request::RequestDeleteRange(inner) => Native::DeleteRange(deletion(inner)?),
-        Request::RequestTxn(inner) => Native::Txn(nested_txn(inner, max)?),
+        Request::RequestTxn(inner) => Native::Txn(txn(inner, max)?),
     };
     Ok(kv::RequestOp { request: Some(request) })
 }
@@ -298,12 +292,15 @@ mod tests {
     #[test]
     fn a_transaction_gets_the_error_that_etcd_finds_first() {
         let around = |key, inner| {
-            txn(of([reads(key, 99), vec![Request::RequestTxn(of(reads("a", inner)))]].concat()))
+            txn(
+                of([reads(key, 99), vec![Request::RequestTxn(of(reads("a", inner)))]].concat()),
+                128,
+            )
         };
         assert!(around("a", 28).is_ok());
         assert_eq!(around("a", 29), Err(status::TOO_MANY_OPERATIONS));
         assert_eq!(around("", 29), Err(status::EMPTY_KEY));
-        assert_eq!(txn(of(reads("", 129))), Err(status::TOO_MANY_OPERATIONS));
+        assert_eq!(txn(of(reads("", 129)), 128), Err(status::TOO_MANY_OPERATIONS));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(crate) static APIS: &[Row] = &[
     row(1, "/kafka/Fetch", 4..=18, 12, Wait, Keys, Route::Handler(|_, c, r, w| Box::pin(fetch::handle(c, r, w)))),
     row(2, "/kafka/ListOffsets", 1..=11, 6, Read, Keys, Route::Handler(|_, c, r, w| Box::pin(list_offsets::handle(c, r, w)))),
     row(3, "/kafka/Metadata", 0..=13, 9, Read, Locks, Route::Handler(|_, c, r, w| Box::pin(metadata::handle(c, r, w)))),
-    // A rebalance needs the offsets, and clients give up on them, so records are shed first.
+    // A rebalance needs the offsets, and clients give up on them, so they go before records.
     row(8, "/kafka/OffsetCommit", 2..=10, 8, Change, Locks, Route::Handler(|g, c, r, w| Box::pin(offset_commit::handle(g, c, r, w)))),
     row(9, "/kafka/OffsetFetch", 1..=10, 6, Read, Locks, Route::Handler(|g, c, r, w| Box::pin(offset_fetch::handle(g, c, r, w)))),
     row(10, "/kafka/FindCoordinator", 0..=4, 3, Read, Locks, Route::Handler(|_, c, r, w| Box::pin(directory::find(c, r, w)))),

@@ -23,7 +23,7 @@ use crate::{
     sasl::{Challenge, bearer, plain},
     split::Split,
 };
-use quorate_api::{Admission, Drain, Limits, Memory, OverloadControl};
+use quorate_api::{Admission, Drain, Limits, Memory};
 use quorate_fuzz::Target;
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
@@ -449,8 +449,7 @@ async fn split(mut input: &[u8], memory: &Memory) -> Decoded<Vec<u8>> {
 
 #[test]
 fn fuzz_kafka_split_requests() {
-    let overload_control = OverloadControl::Fixed;
-    let limits = Limits { message_bytes_max: 4, overload_control, ..Limits::default() };
+    let limits = Limits { message_bytes_max: 4, ..Limits::default() };
     let admission = Admission::new(&limits, Drain::default(), Default::default(), &Metrics::new());
     let memory = admission.memory(&APIS[0].operation, &Caller::default());
     let run = |input: &[u8]| split(input, &memory).now_or_never().expect("nothing waits");

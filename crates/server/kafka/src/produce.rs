@@ -337,9 +337,7 @@ fn write_response(
         response.tags();
     });
     if context.version >= 1 {
-        let batches = topics.iter().flat_map(|(_, partitions)| partitions);
-        let largest = batches.map(|(_, records)| batch::stated_count(records)).max();
-        let delay = context.api.kafka().delay_of_batch(&context.prefix, largest.unwrap_or(1));
+        let delay = context.api.kafka().delay_of_batch(&context.prefix);
         response.i32(delay.min(THROTTLE_MAX).as_millis() as i32);
     }
     response.tags();

@@ -63,7 +63,7 @@ pub struct ListenerOptions {
     /// Whether the node can serve.
     pub gate: Gate,
     /// Whether its clients use another node only if they get no connection. While the gate is
-    /// closed, such a listener closes all connections and each new one.
+    /// closed, such a listener closes all connections and each new one. So it does with one beyond the limit.
     ///
     /// Any other listener continues to answer, with refusals and stale reads. It only asks its
     /// clients to connect again, so that a load balancer can choose another node for them.
@@ -100,7 +100,7 @@ impl Listener {
         serve: impl Fn(Connection, CancellationToken) -> F + Send + 'static,
     ) -> JoinHandle<()> {
         let Self { mut incoming, options } = self;
-        let ListenerOptions { stop, gate, has_sticky_clients, .. } = options;
+        let ListenerOptions { stop, gate, has_sticky_clients, admission, .. } = options;
         tokio::spawn(async move {
             let mut open = Connections { tasks: JoinSet::new(), end: stop.child_token() };
             // While the gate is closed: since when, and for how long until the next reconnect.
@@ -127,7 +127,8 @@ impl Listener {
                     Some(_) = open.tasks.join_next() => {}
                     next = incoming.next() => {
                         let Some(Ok(connection)) = next else { break };
-                        if has_sticky_clients && closed.is_some() {
+                        let is_surplus = || admission.admit_connection(connection.caller()).is_err();
+                        if has_sticky_clients && (closed.is_some() || is_surplus()) {
                             connection.reset();
                         } else {
                             open.tasks.spawn(serve(connection, open.end.clone()));

@@ -1,9 +1,9 @@
 //! Counts the memory of requests that are not answered yet and of responses that clients are still
-//! reading, against quotas of the node and of each connection.
+//! reading, against budgets of the node and of each connection.
 //!
 //! hyper takes a frame of a body before the client's window has space for it, and h2 keeps it
 //! until it is written, even if the call has ended. Therefore the buffers themselves hold the
-//! quota's permits. A large response is passed on in pieces; the rest stays here, where the call's
+//! budget's permits. A large response is passed on in pieces; the rest stays here, where the call's
 //! deadline can end it even if the client reads nothing.
 
 use std::{
@@ -23,7 +23,7 @@ use tonic::{Status, body::Body};
 use crate::{
     protocol::{Protocol, too_large},
     responses::Pacing,
-    shape::Scanner,
+    shape::{PREFIX_BYTES, Scanner},
 };
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
@@ -38,7 +38,7 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 /// The size of the pieces of a large response: an HTTP/2 frame as most clients accept it.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// The quotas that apply to a call.
+/// The budgets that apply to a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Buffers {
     protocol: &'static Protocol,
@@ -57,7 +57,7 @@ impl Buffers {
         }
     }
 
-    /// The quotas for a response that is not paced like others of its kind.
+    /// The budgets for a response that is not paced like others of its kind.
     pub(crate) fn paced(self, pacing: Option<&Pacing>) -> Self {
         match pacing {
             Some(Pacing::InParts) => Self { memory: self.memory.in_parts(), ..self },
@@ -106,13 +106,13 @@ impl MemoryWait {
     }
 }
 
-/// The memory of a call's largest message, as far as it has arrived. tonic keeps that much for the
-/// next message. Counted until the body and all clones are dropped.
+/// The memory of a call's largest message; on a stream, as far as it has arrived. tonic keeps that much
+/// for the next message. Counted until the body and all clones are dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestMemory(Arc<Mutex<Option<Permit>>>);
 
 /// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
-/// announces: five bytes could take megabytes of the quota.
+/// announces: five bytes could take megabytes of the budget.
 pub(crate) struct Incoming {
     protocol: &'static Protocol,
     /// `None` after the body has ended.
@@ -132,34 +132,61 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Reads the whole body of a call with one request.
+    /// Reads the whole body of a call with one request. A large one waits unread until there is memory
+    /// for all of it, so flow control slows its client.
     pub(crate) async fn receive(&mut self) -> Result<(), Status> {
-        while let Some(messages) = poll_fn(|context| self.poll_messages(context)).await? {
-            if self.received.replace(messages).is_some() {
+        let protocol = self.protocol;
+        while let Some(data) = poll_fn(|context| self.poll_data(context)).await? {
+            if let Some(size) = self.unreserved_size(&data) {
+                let reserved = self.memory.reserve_request(self.partial.len() + data.len(), size);
+                let held = Box::pin(reserved).await.map_err(|error| protocol.body_error(error))?;
+                *lock(&self.held.0) = held;
+            }
+            if let Some(message) = self.add(data).map_err(|error| protocol.body_error(error))?
+                && self.received.replace(message).is_some()
+            {
                 return Err(Status::internal("this method takes only one request"));
             }
         }
         Ok(())
     }
 
+    /// The size of the message with its prefix, if it has no memory yet and needs some for `data`.
+    fn unreserved_size(&self, data: &[u8]) -> Option<usize> {
+        if self.partial.len() + data.len() <= Memory::UNCOUNTED_MAX || lock(&self.held.0).is_some()
+        {
+            return None;
+        }
+        let length = self.partial.iter().chain(data).take(PREFIX_BYTES).skip(1);
+        let length = length.fold(0, |length, byte| length << 8 | usize::from(*byte));
+        (length <= self.memory.message_bytes_max()).then(|| PREFIX_BYTES + length)
+    }
+
     /// The next whole messages; `None` at the end.
     fn poll_messages(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while let Some(data) = ready!(self.poll_data(context))? {
+            if let Some(messages) =
+                self.add(data).map_err(|error| self.protocol.body_error(error))?
+            {
+                return Poll::Ready(Ok(Some(messages)));
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// The next bytes of the body; `None` at its end.
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         while let Some(body) = &mut self.body {
             let frame = ready!(Pin::new(body).poll_frame(context)).transpose();
             let translate = |status: Status| match to_refusal(&status) {
                 Some(refusal) => self.protocol.body_error(refusal),
                 None => status,
             };
-            let Some(frame) = frame.map_err(translate)? else {
-                self.body = None;
-                break;
-            };
-            // The trailers of a request are ignored.
-            let Ok(data) = frame.into_data() else { continue };
-            if let Some(messages) =
-                self.add(data).map_err(|error| self.protocol.body_error(error))?
-            {
-                return Poll::Ready(Ok(Some(messages)));
+            match frame.map_err(translate)?.map(Frame::into_data) {
+                Some(Ok(data)) => return Poll::Ready(Ok(Some(data))),
+                // The trailers of a request are ignored.
+                Some(Err(_)) => {}
+                None => self.body = None,
             }
         }
         Poll::Ready(if self.partial.is_empty() {

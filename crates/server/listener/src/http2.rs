@@ -2,8 +2,8 @@
 //!
 //! It uses h2 without hyper, which hides both what a stream has received and what is still to be
 //! sent (decision 55). The calls of a connection add to its own counters, and its task passes the
-//! sums to the node's quotas once in a turn. The flow-control windows are large and fixed: h2 closes
-//! a connection with many small unread frames, and its limit for them is a share of the window.
+//! sums to the node's budgets once in a turn. A stream's flow-control window is small, which bounds a request that
+//! waits unread. The connection's window grows by such bytes, so they never block other calls.
 
 use std::{
     future::{pending, poll_fn},
@@ -34,8 +34,14 @@ use crate::{
 use quorate_api::{Admission, Memory};
 use quorate_net::{Caller, Connection, ConnectionLimits, Permit, call_bytes};
 
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// The connection's window follows the unread bytes in steps of this size.
+const WINDOW_STEP_BYTES: usize = 4 << 20;
+
+/// h2 closes a connection whose small unread frames have more overhead than this.
+const FRAME_OVERHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// A connection ends if more calls are cancelled before the node has read them (CVE-2023-44487).
 /// A client that retries at another node exceeds h2's default of 20 when this one stalls briefly.
@@ -88,6 +94,7 @@ pub(crate) async fn serve(
     let handshake = h2::server::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .data_frame_budget(FRAME_OVERHEAD_BYTES_MAX)
         .max_concurrent_streams(limits.streams_per_connection_max)
         .max_pending_accept_reset_streams(CANCELLED_UNREAD_CALLS_MAX)
         .max_header_list_size(limits.header_bytes_max)
@@ -96,6 +103,7 @@ pub(crate) async fn serve(
     let mut vanished = pin!(vanished(connection.ping_pong(), &shared, limits));
     let mut stop = pin!(stop);
     let mut is_stopping = false;
+    let mut window = CONNECTION_WINDOW_BYTES;
     let ended_calls_max = limits.streams_per_connection_max as usize;
     let mut calls = Calls { shared: &shared, ended: 0, ended_calls_max, state: None, bytes: None };
     poll_fn(|context| {
@@ -106,6 +114,10 @@ pub(crate) async fn serve(
         if vanished.as_mut().poll(context).is_ready() {
             return Poll::Ready(Ok(()));
         }
+        let wanted = connection_window(&shared.caller);
+        if std::mem::replace(&mut window, wanted) != wanted {
+            connection.set_target_window_size(wanted);
+        }
         while let Poll::Ready(next) = connection.poll_accept(context) {
             let Some((request, respond)) = next.transpose()? else { return Poll::Ready(Ok(())) };
             calls.start(handler, request, respond);
@@ -114,6 +126,12 @@ pub(crate) async fn serve(
         Poll::Pending
     })
     .await
+}
+
+/// The window that a connection needs beside its unread requests, up to the largest of HTTP/2.
+fn connection_window(caller: &Caller) -> u32 {
+    let unread = caller.unread_bytes() / WINDOW_STEP_BYTES * WINDOW_STEP_BYTES;
+    (CONNECTION_WINDOW_BYTES as usize + unread).min(i32::MAX as usize) as u32
 }
 
 /// Waits until the client neither answers a probe nor sends anything else.
@@ -185,7 +203,7 @@ impl Calls<'_> {
             && admission.connection_memory().bytes(Some(caller)).check_spare().is_err()
     }
 
-    /// Passes the sums of the connection to the node's quotas.
+    /// Passes the sums of the connection to the node's budgets.
     fn report(&mut self) {
         let Shared { caller, admission, state_bytes, buffered_bytes, .. } = &**self.shared;
         if !caller.is_blocked() {
@@ -304,7 +322,11 @@ impl Future for Exchange {
         }
         let sent = this.poll_response(context);
         if let (Poll::Pending, Some(inbox)) = (&sent, &this.inbox) {
-            inbox.count(&this.open.shared.admission, &this.open.shared.caller);
+            let Shared { admission, caller, .. } = &*this.open.shared;
+            inbox.count(admission, caller);
+            if connection_window(caller) > CONNECTION_WINDOW_BYTES {
+                caller.wake();
+            }
         }
         if let Err(error) = ready!(sent) {
             tracing::debug!(%error, "a client's stream broke");

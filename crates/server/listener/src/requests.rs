@@ -31,8 +31,7 @@ use crate::{
     spans::Spans,
 };
 use quorate_api::{
-    Activity, Admission, Api, Arrival, Call, Class, Kind, Operation, OverloadCause, Principal,
-    Refusal, Rejection,
+    Activity, Admission, Api, Arrival, Call, Class, Kind, Operation, Principal, Refusal, Rejection,
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
@@ -61,8 +60,8 @@ pub struct Requests {
     /// Authenticates calls; `None` in tests without a node.
     api: Option<Arc<Api>>,
     services: Services,
-    /// The prepared headers of each rejection by overload control, by class and by [`OverloadCause`].
-    rejections: [[HeaderMap; 2]; 4],
+    /// The prepared headers of each rejection by overload control, by class.
+    rejections: [HeaderMap; 4],
     /// The address that responses name as the leader's. They name none until it is set.
     pub leader: LeaderHint,
     cluster_id: OnceLock<HeaderValue>,
@@ -129,18 +128,15 @@ impl Requests {
         services: Services,
         reporters: Arc<Reporters>,
     ) -> Self {
-        let headers = |reason: OverloadCause, class| {
-            refuse(protocol, reason.refusal(class)).into_parts().0.headers
-        };
+        let headers =
+            |class| refuse(protocol, Rejection::Overloaded(class).into()).into_parts().0.headers;
         Self {
             protocol,
             methods: methods(protocol, &reporters.metrics),
             admission,
             api,
             services,
-            rejections: Class::ALL.map(|class| {
-                [headers(OverloadCause::Limit, class), headers(OverloadCause::Shed, class)]
-            }),
+            rejections: Class::ALL.map(headers),
             leader: LeaderHint::default(),
             cluster_id: OnceLock::new(),
             reporters,
@@ -200,7 +196,7 @@ impl Requests {
                     None => admitted.authenticate_public().expect("a test's rows are public"),
                 };
                 if matches!(operation.kind, Kind::Read | Kind::Change) {
-                    let received = ticket.receive(&mut call, request.body_mut().receive());
+                    let received = ticket.receive(&call, request.body_mut().receive());
                     received.await.map_err(protocol.status)??;
                 }
                 Self::read_options(request.headers(), &mut call);
@@ -279,9 +275,9 @@ impl Requests {
 
     fn reject(&self, rejection: Rejection) -> Response<Body> {
         let mut response = match rejection {
-            Rejection::Overloaded(class, reason) => {
+            Rejection::Overloaded(class) => {
                 let mut response = Response::new(Body::empty());
-                *response.headers_mut() = self.rejections[class as usize][reason as usize].clone();
+                *response.headers_mut() = self.rejections[class as usize].clone();
                 response
             }
             Rejection::Refused(refusal) => refuse(self.protocol, refusal),

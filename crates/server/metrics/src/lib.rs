@@ -34,7 +34,7 @@ pub use metrics::{
     etcd::{EtcdMethod, EtcdReading},
     reading::{Reading, SLOW_SYNC},
 };
-pub use overload::OverloadReading;
+pub use overload::{Limit, OverloadReading};
 pub use readers::{Reader, ReaderKind};
 pub use sql::QueryKind;
 pub use stages::{ReadStage, Stage, Subject, Trace, WalBatch, note, traced};

@@ -8,7 +8,7 @@ use crate::{
     MethodMetrics, Metrics, OverloadReading, QueryKind, Queue,
     connections::{FailureLabel, FileLabel, ListenerLabel, ReloadLabel},
     metrics::{KindLabel, RoleLabel, reason_label},
-    overload::RefusalLabel,
+    overload::{Limit, RefusalLabel},
     readers::{Reader, ReaderKind},
     stages::{ReadStage, Stage, WalBatch},
 };
@@ -425,10 +425,10 @@ impl Metrics {
             overload.connection_state.set(count(memory.state_bytes()));
         }
         let Some(read) = overload.read.get() else { return };
-        let OverloadReading { limit, in_flight, pressure } = read();
+        let OverloadReading { limit, in_flight, waiting } = read();
         overload.limit.set(count(limit));
         overload.in_flight.set(count(in_flight));
-        overload.pressure.set(pressure.into());
+        overload.waiting.set(count(waiting));
     }
 
     /// Sets the number of running queries of a kind, and their memory in bytes.
@@ -483,8 +483,9 @@ impl Metrics {
         self.inner.jwts.failing.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// Counts a rejected call; `class` and `reason` are constants.
-    pub fn record_overload_refused(&self, class: &'static str, reason: &'static str) {
+    /// Counts a rejected call; `class` is a constant.
+    pub fn record_overload_refused(&self, class: &'static str, limit: Limit) {
+        let reason = limit.unit();
         self.inner.overload.refused.get_or_create(&RefusalLabel { class, reason }).inc();
     }
 }

@@ -445,7 +445,7 @@ fn open(
             restore_lock_wait: config.restore_lock_wait,
             restore_revision_min: config.given.restore_revision_min,
             calls_max: config.limits.replica_calls_max(),
-            waiters_max: config.limits.waits_max,
+            waiters_max: config.limits.streams_max,
             ..Tuning::default()
         },
         metrics,

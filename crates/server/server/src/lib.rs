@@ -33,7 +33,6 @@ pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
 pub use quorate_addresses::{Adapter, AdapterInfo, Addresses, Readiness};
-pub use quorate_api::OverloadControl;
 #[doc(hidden)]
 pub use quorate_replica::machine_config;
 pub use registration::{IS_UNOPTIMIZED, UNOPTIMIZED_KEY};

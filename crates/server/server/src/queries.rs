@@ -22,7 +22,7 @@ use quorate_api::{
     sql::{Input, Lease, Pool},
 };
 use quorate_metrics::QueryKind;
-use quorate_net::{FairSemaphore, Tenant};
+use quorate_net::{Budget, Resource, Tenant};
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
 use quorate_proto::command::v1::{
     AssignQueries, CommitQuery, Reason, Refusal, ResumeQuery, command::Op, outcome,
@@ -68,7 +68,7 @@ pub(crate) struct PersistentQueries {
     /// The session with which this process has offered itself; 0 if it has not.
     session: AtomicU64,
     /// Held while a commit is in flight.
-    turn: Arc<FairSemaphore>,
+    turn: Arc<Budget>,
     /// When the next commit may start.
     next_commit: Mutex<Instant>,
     /// The last delay of each query that has recently waited for memory, and when it began.
@@ -82,7 +82,7 @@ impl PersistentQueries {
             pool,
             api,
             session: AtomicU64::new(0),
-            turn: FairSemaphore::new(1),
+            turn: Budget::new(Resource::Work, 1),
             next_commit: Mutex::new(Instant::now()),
             memory_delays: Mutex::default(),
         })

@@ -109,6 +109,7 @@ fn fuzz_commands() {
             Limits { keys: 4 + rng.below(20), released: 1 + rng.below(4), ..Limits::default() };
         let config = MachineConfig {
             retained_revisions: rng.below(2) * 5,
+            retained_key_bytes: 0,
             limits,
             ..MachineConfig::default()
         };

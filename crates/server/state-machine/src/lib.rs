@@ -65,7 +65,7 @@ pub use cluster::clock::{CLOCKS_DIFFER_MAX, repair};
 pub use cluster::epochs::Epochs;
 pub use cluster::restores::Ancestor;
 pub use cluster::roster::Roster;
-pub use config::documents::check_document_name;
+pub use config::documents::{AUTHOR_BYTES_MAX, check_document_name};
 pub use core::rows::pending::overlap;
 pub use discovery::{
     OutageCause, ServiceOutage, check_registration, decode_instance, validate_resolve,

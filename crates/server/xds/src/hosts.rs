@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use quorate_net::{FairSemaphore, Tenant};
+use quorate_net::{Budget, Resource, Tenant};
 use quorate_types::Duration;
 
 /// The most names of one service.
@@ -26,7 +26,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most lookups of this process at the same time. Each uses a thread.
-static LOOKUPS: LazyLock<Arc<FairSemaphore>> = LazyLock::new(|| FairSemaphore::new(16));
+static LOOKUPS: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(Resource::Work, 16));
 
 /// The names of one service. The task of a name ends with its receiver.
 #[derive(Debug, Default)]

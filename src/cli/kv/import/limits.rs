@@ -22,7 +22,7 @@ pub(super) struct Limits {
 impl Limits {
     /// Describes a size with these limits and the remedy; `None` if it fits.
     pub(super) fn excess(self, Size { keys, bytes }: Size) -> Option<String> {
-        let WriteLimits { keys: keys_max, bytes: bytes_max } = self.writes;
+        let WriteLimits { keys: keys_max, bytes: bytes_max, .. } = self.writes;
         (keys > keys_max || bytes > bytes_max).then(|| {
             format!(
                 "it has {keys} keys of {bytes} bytes; the limits are {keys_max} keys and {bytes_max} \
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_innermost_folders_that_one_request_could_not_delete_are_named() {
-        let limits = Limits { writes: WriteLimits { keys: 2, bytes: 100 } };
+        let limits = Limits { writes: WriteLimits { keys: 2, bytes: 100, operations: 128 } };
         let named = |keys: &str| {
             let mut folders = Folders::default();
             keys.split(' ').for_each(|key| folders.add(key.as_bytes(), limits));

@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_key_value_or_lease_above_a_limit_is_named_before_anything_is_written() {
-        let writes = quorate_proto::kv::v1::WriteLimits { keys: 10_000, bytes: 4 << 20 };
+        let writes =
+            quorate_proto::kv::v1::WriteLimits { keys: 10_000, bytes: 4 << 20, operations: 128 };
         let limits = Limits { writes };
         for (keys, key_bytes, value_bytes) in [(10_000, 1, 0), (512, 8_192, 0), (1, 1, 3 << 19)] {
             assert_eq!(refusal(limits, keys, key_bytes, value_bytes), None);

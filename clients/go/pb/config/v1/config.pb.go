@@ -99,7 +99,7 @@ type Document struct {
 	Content string `protobuf:"bytes,4,opt,name=content,proto3" json:"content,omitempty"`
 	// The JSON Schema that the content satisfies; empty if there is none. Omitted by History and List.
 	Schema string `protobuf:"bytes,5,opt,name=schema,proto3" json:"schema,omitempty"`
-	// Who published it, according to the client.
+	// Who published it: the caller's user. Without a credential, it is what the client has claimed.
 	Author string `protobuf:"bytes,6,opt,name=author,proto3" json:"author,omitempty"`
 	// Why it was published.
 	Comment string `protobuf:"bytes,7,opt,name=comment,proto3" json:"comment,omitempty"`
@@ -236,7 +236,7 @@ type PublishRequest struct {
 	Schema *string `protobuf:"bytes,4,opt,name=schema,proto3,oneof" json:"schema,omitempty"`
 	// The version that the document must have; 0 if it must not exist. If absent, any.
 	ExpectedVersion *uint64 `protobuf:"varint,5,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
-	// Who publishes it: at most 256 bytes. It is not verified.
+	// Who publishes it: at most 256 bytes. With a credential, the caller's user replaces it.
 	Author string `protobuf:"bytes,6,opt,name=author,proto3" json:"author,omitempty"`
 	// Why: at most 1,024 bytes.
 	Comment string `protobuf:"bytes,7,opt,name=comment,proto3" json:"comment,omitempty"`

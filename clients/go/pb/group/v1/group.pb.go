@@ -1066,7 +1066,8 @@ type Progress struct {
 	// Whether many events were just appended or removed, and are not counted yet. Until they are,
 	// `lag`, `open_count` and `parked_count` may be too high, and `missed_count` too low.
 	Provisional bool `protobuf:"varint,8,opt,name=provisional,proto3" json:"provisional,omitempty"`
-	// Whether it takes no further events in, because 10,000 are open or parked.
+	// Whether it takes no further events in, because 10,000 are open or parked, or because
+	// 200,000 more wait for an earlier event with their key.
 	Full          bool `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

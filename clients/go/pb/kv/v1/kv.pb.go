@@ -1511,7 +1511,7 @@ type RequestOp_DeleteRange struct {
 
 type RequestOp_Txn struct {
 	// Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
-	// are shorter than 128 by the longest list of each transaction around it. All levels together
+	// are shorter than the limit by the longest list of each transaction around it. All levels together
 	// have about 250,000 comparisons and operations by default (--buffer-memory).
 	Txn *TxnRequest `protobuf:"bytes,4,opt,name=txn,proto3,oneof"`
 }
@@ -1650,9 +1650,9 @@ type TxnRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All must match for `success` to run; an empty list matches.
 	Compare []*Compare `protobuf:"bytes,1,rep,name=compare,proto3" json:"compare,omitempty"`
-	// Runs if all comparisons match; at most 128 operations.
+	// Runs if all comparisons match; at most WriteLimits.operations.
 	Success []*RequestOp `protobuf:"bytes,2,rep,name=success,proto3" json:"success,omitempty"`
-	// Runs if a comparison does not match; at most 128 operations.
+	// Runs if a comparison does not match; at most WriteLimits.operations.
 	Failure []*RequestOp `protobuf:"bytes,3,rep,name=failure,proto3" json:"failure,omitempty"`
 	// Makes retries safe; as in PutRequest.
 	RequestId     string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -2120,7 +2120,7 @@ func (x *CompactResponse) GetRevision() uint64 {
 	return 0
 }
 
-// How much history of keys is kept. With neither field, it is kept until a client compacts it.
+// How much history of keys is kept. Without a limit, it is kept until a client compacts it.
 type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The limit.
@@ -2129,6 +2129,7 @@ type Retention struct {
 	//
 	//	*Retention_Revisions
 	//	*Retention_Age
+	//	*Retention_Bytes
 	Limit         isRetention_Limit `protobuf_oneof:"limit"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2189,6 +2190,15 @@ func (x *Retention) GetAge() *durationpb.Duration {
 	return nil
 }
 
+func (x *Retention) GetBytes() uint64 {
+	if x != nil {
+		if x, ok := x.Limit.(*Retention_Bytes); ok {
+			return x.Bytes
+		}
+	}
+	return 0
+}
+
 type isRetention_Limit interface {
 	isRetention_Limit()
 }
@@ -2203,9 +2213,17 @@ type Retention_Age struct {
 	Age *durationpb.Duration `protobuf:"bytes,2,opt,name=age,proto3,oneof"`
 }
 
+type Retention_Bytes struct {
+	// The changes of about this size at most; from 1 MiB. At the size, the older half is compacted.
+	// A change counts as its key, its value and 64 bytes.
+	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3,oneof"`
+}
+
 func (*Retention_Revisions) isRetention_Limit() {}
 
 func (*Retention_Age) isRetention_Limit() {}
+
+func (*Retention_Bytes) isRetention_Limit() {}
 
 // Changes the retention. A new age counts from now, also for the existing history.
 type SetRetentionRequest struct {
@@ -2425,7 +2443,9 @@ type WriteLimits struct {
 	Keys uint64 `protobuf:"varint,1,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The bytes of these keys, and of the values that are read, from 4 MiB to 4 GiB. A new cluster has
 	// 256 MiB.
-	Bytes         uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The length of each list of a transaction, from 128 to 2,048. A new cluster has 128.
+	Operations    uint64 `protobuf:"varint,3,opt,name=operations,proto3" json:"operations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2474,6 +2494,13 @@ func (x *WriteLimits) GetBytes() uint64 {
 	return 0
 }
 
+func (x *WriteLimits) GetOperations() uint64 {
+	if x != nil {
+		return x.Operations
+	}
+	return 0
+}
+
 // Changes the limits of writes. Larger leases keep their keys.
 type SetWriteLimitsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2482,7 +2509,9 @@ type SetWriteLimitsRequest struct {
 	// The new number of bytes; 0 keeps it.
 	Bytes uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Makes retries safe; as in PutRequest.
-	RequestId     string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The new number of operations; 0 keeps it.
+	Operations    uint64 `protobuf:"varint,4,opt,name=operations,proto3" json:"operations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2536,6 +2565,13 @@ func (x *SetWriteLimitsRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *SetWriteLimitsRequest) GetOperations() uint64 {
+	if x != nil {
+		return x.Operations
+	}
+	return 0
 }
 
 // The response to a SetWriteLimitsRequest.
@@ -2942,10 +2978,11 @@ const file_quorate_kv_v1_kv_proto_rawDesc = "" +
 	"request_id\x18\x02 \x01(\tR\trequestId\x12\"\n" +
 	"\fcoordination\x18\x03 \x01(\bR\fcoordination\"-\n" +
 	"\x0fCompactResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"c\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"{\n" +
 	"\tRetention\x12\x1e\n" +
 	"\trevisions\x18\x01 \x01(\x04H\x00R\trevisions\x12-\n" +
-	"\x03age\x18\x02 \x01(\v2\x19.google.protobuf.DurationH\x00R\x03ageB\a\n" +
+	"\x03age\x18\x02 \x01(\v2\x19.google.protobuf.DurationH\x00R\x03age\x12\x16\n" +
+	"\x05bytes\x18\x03 \x01(\x04H\x00R\x05bytesB\a\n" +
 	"\x05limit\"l\n" +
 	"\x13SetRetentionRequest\x126\n" +
 	"\tretention\x18\x01 \x01(\v2\x18.quorate.kv.v1.RetentionR\tretention\x12\x1d\n" +
@@ -2958,15 +2995,21 @@ const file_quorate_kv_v1_kv_proto_rawDesc = "" +
 	"\x14GetRetentionResponse\x126\n" +
 	"\tretention\x18\x01 \x01(\v2\x18.quorate.kv.v1.RetentionR\tretention\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
-	"\x10compact_revision\x18\x03 \x01(\x04R\x0fcompactRevision\"7\n" +
+	"\x10compact_revision\x18\x03 \x01(\x04R\x0fcompactRevision\"W\n" +
 	"\vWriteLimits\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"`\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1e\n" +
+	"\n" +
+	"operations\x18\x03 \x01(\x04R\n" +
+	"operations\"\x80\x01\n" +
 	"\x15SetWriteLimitsRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\tR\trequestId\"L\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\x12\x1e\n" +
+	"\n" +
+	"operations\x18\x04 \x01(\x04R\n" +
+	"operations\"L\n" +
 	"\x16SetWriteLimitsResponse\x122\n" +
 	"\x06limits\x18\x01 \x01(\v2\x1a.quorate.kv.v1.WriteLimitsR\x06limits\"-\n" +
 	"\x15GetWriteLimitsRequest\x12\x14\n" +
@@ -3143,6 +3186,7 @@ func file_quorate_kv_v1_kv_proto_init() {
 	file_quorate_kv_v1_kv_proto_msgTypes[22].OneofWrappers = []any{
 		(*Retention_Revisions)(nil),
 		(*Retention_Age)(nil),
+		(*Retention_Bytes)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

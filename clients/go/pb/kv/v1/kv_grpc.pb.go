@@ -64,7 +64,7 @@ type KvServiceClient interface {
 	// The response may have up to 4 GiB, as that to a whole range.
 	DeleteRange(ctx context.Context, in *DeleteRangeRequest, opts ...grpc.CallOption) (*DeleteRangeResponse, error)
 	// Evaluates comparisons and executes one of two lists of operations, atomically and in one
-	// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+	// revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
 	// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
 	// these cases. The response has the limits of that to a deletion.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*TxnResponse, error)
@@ -74,7 +74,7 @@ type KvServiceClient interface {
 	// Discards the history of keys up to a revision. The newest version of each existing key is kept.
 	// OUT_OF_RANGE if the revision is already compacted or does not exist yet.
 	Compact(ctx context.Context, in *CompactRequest, opts ...grpc.CallOption) (*CompactResponse, error)
-	// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+	// Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
 	// Returns that setting, and how much history there is.
 	GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error)
@@ -256,7 +256,7 @@ type KvServiceServer interface {
 	// The response may have up to 4 GiB, as that to a whole range.
 	DeleteRange(context.Context, *DeleteRangeRequest) (*DeleteRangeResponse, error)
 	// Evaluates comparisons and executes one of two lists of operations, atomically and in one
-	// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+	// revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
 	// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
 	// these cases. The response has the limits of that to a deletion.
 	Txn(context.Context, *TxnRequest) (*TxnResponse, error)
@@ -266,7 +266,7 @@ type KvServiceServer interface {
 	// Discards the history of keys up to a revision. The newest version of each existing key is kept.
 	// OUT_OF_RANGE if the revision is already compacted or does not exist yet.
 	Compact(context.Context, *CompactRequest) (*CompactResponse, error)
-	// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+	// Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB.
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
 	// Returns that setting, and how much history there is.
 	GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error)

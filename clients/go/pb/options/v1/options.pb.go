@@ -38,7 +38,7 @@ const (
 	Method_FINITE_STREAM      Method_Kind = 6 // Streams what the state has when it begins.
 	Method_RENEWAL_STREAM     Method_Kind = 7 // Streams renewals, which need a leader but no current state.
 	Method_CHANGE_STREAM      Method_Kind = 8 // Acknowledges the changes that it has received before it ends.
-	Method_EXEMPT             Method_Kind = 9 // Is never shed, so it has no class.
+	Method_EXEMPT             Method_Kind = 9 // Never waits for other calls, so it has no class.
 )
 
 // Enum value maps for Method_Kind.
@@ -96,7 +96,7 @@ func (Method_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_options_v1_options_proto_rawDescGZIP(), []int{0, 0}
 }
 
-// The importance of a call under overload. The first class is shed last.
+// The importance of a call under overload. The first class has the largest reserve.
 type Method_Class int32
 
 const (

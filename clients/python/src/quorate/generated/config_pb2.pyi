@@ -80,7 +80,7 @@ class Document(google.protobuf.message.Message):
     schema: builtins.str
     """The JSON Schema that the content satisfies; empty if there is none. Omitted by History and List."""
     author: builtins.str
-    """Who published it, according to the client."""
+    """Who published it: the caller's user. Without a credential, it is what the client has claimed."""
     comment: builtins.str
     """Why it was published."""
     revision: builtins.int
@@ -140,7 +140,7 @@ class PublishRequest(google.protobuf.message.Message):
     expected_version: builtins.int
     """The version that the document must have; 0 if it must not exist. If absent, any."""
     author: builtins.str
-    """Who publishes it: at most 256 bytes. It is not verified."""
+    """Who publishes it: at most 256 bytes. With a credential, the caller's user replaces it."""
     comment: builtins.str
     """Why: at most 1,024 bytes."""
     request_id: builtins.str

@@ -531,7 +531,9 @@ class Progress(google.protobuf.message.Message):
     `lag`, `open_count` and `parked_count` may be too high, and `missed_count` too low.
     """
     full: builtins.bool
-    """Whether it takes no further events in, because 10,000 are open or parked."""
+    """Whether it takes no further events in, because 10,000 are open or parked, or because
+    200,000 more wait for an earlier event with their key.
+    """
     @property
     def group(self) -> global___Group:
         """The group."""

@@ -645,7 +645,7 @@ class RequestOp(google.protobuf.message.Message):
     @property
     def txn(self) -> global___TxnRequest:
         """Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
-        are shorter than 128 by the longest list of each transaction around it. All levels together
+        are shorter than the limit by the longest list of each transaction around it. All levels together
         have about 250,000 comparisons and operations by default (--buffer-memory).
         """
 
@@ -721,11 +721,11 @@ class TxnRequest(google.protobuf.message.Message):
 
     @property
     def success(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RequestOp]:
-        """Runs if all comparisons match; at most 128 operations."""
+        """Runs if all comparisons match; at most WriteLimits.operations."""
 
     @property
     def failure(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RequestOp]:
-        """Runs if a comparison does not match; at most 128 operations."""
+        """Runs if a comparison does not match; at most WriteLimits.operations."""
 
     def __init__(
         self,
@@ -948,14 +948,19 @@ global___CompactResponse = CompactResponse
 
 @typing.final
 class Retention(google.protobuf.message.Message):
-    """How much history of keys is kept. With neither field, it is kept until a client compacts it."""
+    """How much history of keys is kept. Without a limit, it is kept until a client compacts it."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     REVISIONS_FIELD_NUMBER: builtins.int
     AGE_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
     revisions: builtins.int
     """At least so many revisions, and at most a tenth more; from 1."""
+    bytes: builtins.int
+    """The changes of about this size at most; from 1 MiB. At the size, the older half is compacted.
+    A change counts as its key, its value and 64 bytes.
+    """
     @property
     def age(self) -> google.protobuf.duration_pb2.Duration:
         """The revisions of at least this long, and of at most a tenth longer; 1 s to 10 years."""
@@ -965,10 +970,11 @@ class Retention(google.protobuf.message.Message):
         *,
         revisions: builtins.int = ...,
         age: google.protobuf.duration_pb2.Duration | None = ...,
+        bytes: builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["age", b"age", "limit", b"limit", "revisions", b"revisions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["age", b"age", "limit", b"limit", "revisions", b"revisions"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["limit", b"limit"]) -> typing.Literal["revisions", "age"] | None: ...
+    def HasField(self, field_name: typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["limit", b"limit"]) -> typing.Literal["revisions", "age", "bytes"] | None: ...
 
 global___Retention = Retention
 
@@ -1070,19 +1076,23 @@ class WriteLimits(google.protobuf.message.Message):
 
     KEYS_FIELD_NUMBER: builtins.int
     BYTES_FIELD_NUMBER: builtins.int
+    OPERATIONS_FIELD_NUMBER: builtins.int
     keys: builtins.int
     """The number of keys, from 1,024 to 16,777,216. A new cluster has 1,048,576."""
     bytes: builtins.int
     """The bytes of these keys, and of the values that are read, from 4 MiB to 4 GiB. A new cluster has
     256 MiB.
     """
+    operations: builtins.int
+    """The length of each list of a transaction, from 128 to 2,048. A new cluster has 128."""
     def __init__(
         self,
         *,
         keys: builtins.int = ...,
         bytes: builtins.int = ...,
+        operations: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations"]) -> None: ...
 
 global___WriteLimits = WriteLimits
 
@@ -1095,20 +1105,24 @@ class SetWriteLimitsRequest(google.protobuf.message.Message):
     KEYS_FIELD_NUMBER: builtins.int
     BYTES_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    OPERATIONS_FIELD_NUMBER: builtins.int
     keys: builtins.int
     """The new number of keys; 0 keeps it."""
     bytes: builtins.int
     """The new number of bytes; 0 keeps it."""
     request_id: builtins.str
     """Makes retries safe; as in PutRequest."""
+    operations: builtins.int
+    """The new number of operations; 0 keeps it."""
     def __init__(
         self,
         *,
         keys: builtins.int = ...,
         bytes: builtins.int = ...,
         request_id: builtins.str = ...,
+        operations: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations", "request_id", b"request_id"]) -> None: ...
 
 global___SetWriteLimitsRequest = SetWriteLimitsRequest
 

@@ -147,7 +147,7 @@ class KvServiceServicer(object):
 
     def Txn(self, request, context):
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
-        revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+        revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
         INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
         these cases. The response has the limits of that to a deletion.
         """
@@ -172,7 +172,7 @@ class KvServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetRetention(self, request, context):
-        """Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+        """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -68,7 +68,7 @@ class KvServiceStub:
         quorate.generated.kv_pb2.TxnResponse,
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
-    revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+    revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
     INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
     these cases. The response has the limits of that to a deletion.
     """
@@ -93,7 +93,7 @@ class KvServiceStub:
         quorate.generated.kv_pb2.SetRetentionRequest,
         quorate.generated.kv_pb2.SetRetentionResponse,
     ]
-    """Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions."""
+    """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
 
     GetRetention: grpc.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.GetRetentionRequest,
@@ -171,7 +171,7 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.TxnResponse,
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
-    revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+    revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
     INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
     these cases. The response has the limits of that to a deletion.
     """
@@ -196,7 +196,7 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.SetRetentionRequest,
         quorate.generated.kv_pb2.SetRetentionResponse,
     ]
-    """Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions."""
+    """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
 
     GetRetention: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.GetRetentionRequest,
@@ -284,7 +284,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.TxnResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.TxnResponse]]:
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
-        revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
+        revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
         INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
         these cases. The response has the limits of that to a deletion.
         """
@@ -315,7 +315,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.kv_pb2.SetRetentionRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.SetRetentionResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SetRetentionResponse]]:
-        """Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions."""
+        """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
 
     @abc.abstractmethod
     def GetRetention(

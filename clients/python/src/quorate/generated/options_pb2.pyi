@@ -51,7 +51,7 @@ class Method(google.protobuf.message.Message):
         CHANGE_STREAM: Method._Kind.ValueType  # 8
         """Acknowledges the changes that it has received before it ends."""
         EXEMPT: Method._Kind.ValueType  # 9
-        """Is never shed, so it has no class."""
+        """Never waits for other calls, so it has no class."""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper):
         """Decides the limits of a call, its default deadline, and what a drain or an outage does to it."""
@@ -74,7 +74,7 @@ class Method(google.protobuf.message.Message):
     CHANGE_STREAM: Method.Kind.ValueType  # 8
     """Acknowledges the changes that it has received before it ends."""
     EXEMPT: Method.Kind.ValueType  # 9
-    """Is never shed, so it has no class."""
+    """Never waits for other calls, so it has no class."""
 
     class _Class:
         ValueType = typing.NewType("ValueType", builtins.int)
@@ -93,7 +93,7 @@ class Method(google.protobuf.message.Message):
         """Reads of much data."""
 
     class Class(_Class, metaclass=_ClassEnumTypeWrapper):
-        """The importance of a call under overload. The first class is shed last."""
+        """The importance of a call under overload. The first class has the largest reserve."""
 
     CLASS_UNSPECIFIED: Method.Class.ValueType  # 0
     SESSIONS: Method.Class.ValueType  # 1

@@ -105,7 +105,7 @@ class Transactions(Caller[F]):
                     if resource in ("", status.resource.name):
                         warn_without_resolver(status.resource.name, status.resolver)
         except QuorateError as error:
-            # An overloaded node sheds that list before this one.
+            # An overloaded node refuses that list before this one.
             log.warning("cannot check whether each resource has a resolver: %s", error)
         return branches
 

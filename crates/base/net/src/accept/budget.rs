@@ -30,7 +30,7 @@ pub(crate) struct Size {
 
 /// The connections of one class.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct ConnectionBudget {
     max: Size,
     bytes: usize,
     /// The source and the bytes of each connection.
@@ -38,7 +38,7 @@ pub(crate) struct Budget {
     sources: BTreeMap<Source, Size>,
 }
 
-impl Budget {
+impl ConnectionBudget {
     pub(crate) const fn new(max: Size) -> Self {
         Self { max, bytes: 0, connections: BTreeMap::new(), sources: BTreeMap::new() }
     }
@@ -136,7 +136,7 @@ mod tests {
     /// How many later connections one of 100 bytes from 10.0.0.1 outlives in a full budget, up to
     /// 1,000. `flood` gives the address and the bytes of each other connection.
     fn outlived(flood: impl Fn(u64) -> (String, usize)) -> u64 {
-        let mut budget = Budget::new(MAX);
+        let mut budget = ConnectionBudget::new(MAX);
         for id in 0..=2_000 {
             let (address, bytes) = if id == 1_000 { ("10.0.0.1".into(), 100) } else { flood(id) };
             budget.insert(id, Source::new("client", address.parse().unwrap()), bytes);

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    budget::{Budget, Size, Source},
+    budget::{ConnectionBudget, Size, Source},
     freeing::Freeing,
     stall::Stalls,
 };
@@ -52,6 +52,9 @@ const QUEUE_TIME_PER_LOGIN: Duration = Duration::from_millis(10);
 const QUEUE_TIME_PER_SWEEP: Duration = Duration::from_millis(100);
 /// What one wait takes from the bucket.
 pub(crate) const QUEUE_STEP: Duration = Duration::from_millis(5);
+
+/// The most connections in a budget of unauthenticated clients.
+const UNAUTHENTICATED_MAX: usize = 1_024;
 
 /// The reserve for connections that have asked for the node's health.
 const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
@@ -100,7 +103,7 @@ pub struct Pool {
 struct State {
     members: BTreeMap<u64, Member>,
     budgets: Budgets,
-    stall_checks: [StallCheck; 3],
+    stall_checks: [StallCheck; 4],
     /// How much longer new connections may wait for logins.
     queue_time: Duration,
     next_id: u64,
@@ -110,9 +113,9 @@ struct State {
 /// The budget of each [`Class`].
 #[derive(Debug)]
 struct Budgets {
-    unknown: Budget,
-    probe: Budget,
-    guest: Budget,
+    unknown: ConnectionBudget,
+    probe: ConnectionBudget,
+    guest: ConnectionBudget,
 }
 
 /// Finds the connections that are stalled on one quota of memory.
@@ -139,15 +142,18 @@ struct Member {
 }
 
 impl Pool {
-    /// The pool of all listeners for clients. It has budgets while permissions are enforced.
+    /// The pool of all listeners for clients. A connection is in its budgets until it has authenticated,
+    /// while permissions are enforced. So is one [beyond the limit](ConnectionLimits::surplus_max).
     #[must_use]
     pub fn for_clients(limits: &ConnectionLimits, memory: &Arc<ConnectionMemory>) -> Arc<Self> {
         let max = limits.connections_max;
         memory.connections.set_max(max);
-        let connections = (max / 4).max(max.min(16));
+        let connections = (max / 4).max(max.min(16)).min(UNAUTHENTICATED_MAX);
         let budget = Size { connections, bytes: limits.unauthenticated_bytes_max };
         let login_timeout = Some(limits.handshake_timeout + LOGIN_TIMEOUT);
-        Arc::new(Self { login_timeout, ..Self::new(Audience::Clients, max, budget, memory) })
+        let sockets = max.saturating_add(limits.surplus_max());
+        let pool = Self::new(Audience::Clients, sockets, budget, memory);
+        Arc::new(Self { login_timeout, connections_max: max, ..pool })
     }
 
     /// The pool of the listener for peers. A connection is in its budget until it has shown a
@@ -178,12 +184,13 @@ impl Pool {
         let state = State {
             members: BTreeMap::new(),
             budgets: Budgets {
-                unknown: Budget::new(budget),
-                probe: Budget::new(probes),
-                guest: Budget::new(budget),
+                unknown: ConnectionBudget::new(budget),
+                probe: ConnectionBudget::new(probes),
+                guest: ConnectionBudget::new(budget),
             },
             stall_checks: [
                 StallCheck { stalls: Stalls::new(&memory.bytes), is_for_budgeted: false },
+                StallCheck { stalls: Stalls::new(&memory.unread), is_for_budgeted: false },
                 StallCheck { stalls: Stalls::new(&memory.queued), is_for_budgeted: false },
                 StallCheck { stalls: Stalls::new(&memory.guests_queued), is_for_budgeted: true },
             ],
@@ -267,7 +274,13 @@ impl Pool {
         from: SocketAddr,
         meter: &Arc<dyn Meter>,
     ) -> u64 {
-        caller.set_restricted(self.is_restricted());
+        if !self.admit(caller) {
+            meter.refused(listener);
+            if let Some(left_out) = self.log_limit.pass(self.clock.now()) {
+                let most = self.connections_max;
+                tracing::warn!(listener, %from, most, left_out, "connection refused, too many are open");
+            }
+        }
         let member = Member {
             caller: caller.clone(),
             from,
@@ -309,7 +322,17 @@ impl Pool {
         self.evictions.load(Relaxed)
     }
 
-    /// Whether connections that have not authenticated are in a budget.
+    /// Decides whether a connection is in a budget until it authenticates. Returns `false` for a
+    /// client beyond the limit.
+    fn admit(&self, caller: &Caller) -> bool {
+        if self.audience == Audience::Clients {
+            return self.memory.admit(caller).is_ok();
+        }
+        caller.set_restricted(true);
+        true
+    }
+
+    /// Whether all connections that have not authenticated are in a budget.
     pub(crate) fn is_restricted(&self) -> bool {
         self.audience != Audience::Clients || self.memory.is_enforced()
     }
@@ -327,10 +350,9 @@ impl Pool {
         if !state.is_crowded() {
             state.add_queue_time(QUEUE_TIME_PER_SWEEP);
         }
-        let is_restricted = self.is_restricted();
         let mut budgeted = Vec::new();
         for (id, member) in &mut state.members {
-            member.caller.set_restricted(is_restricted);
+            self.admit(&member.caller);
             // A connection whose server does not notice its end must not block the others.
             self.freeing.subtract_soon(std::mem::take(&mut member.closing_bytes));
             if member.class.is_some() || member.caller.is_budgeted() {
@@ -379,7 +401,7 @@ impl Pool {
     }
 
     fn enforce_budgets(&self, state: &mut State) {
-        while let Some(victim) = state.budgets.first_exceeded().and_then(Budget::victim) {
+        while let Some(victim) = state.budgets.first_exceeded().and_then(ConnectionBudget::victim) {
             self.evict(state, victim);
         }
     }
@@ -417,7 +439,7 @@ impl Pool {
         } else if let Some(left_out) = self.log_limit.pass(self.clock.now()) {
             if cause == Cause::Stalled {
                 tracing::warn!(listener, %from, left_out, "closing a connection that keeps memory");
-            } else {
+            } else if self.is_restricted() {
                 let Size { connections, bytes } = self.budget;
                 tracing::warn!(
                     listener, %from, connections, bytes, left_out,
@@ -472,19 +494,19 @@ impl State {
 }
 
 impl Budgets {
-    fn all(&self) -> [&Budget; 3] {
+    fn all(&self) -> [&ConnectionBudget; 3] {
         [&self.unknown, &self.probe, &self.guest]
     }
 
     fn any_victim(&self) -> Option<u64> {
-        self.all().into_iter().find_map(Budget::victim)
+        self.all().into_iter().find_map(ConnectionBudget::victim)
     }
 
-    fn first_exceeded(&self) -> Option<&Budget> {
+    fn first_exceeded(&self) -> Option<&ConnectionBudget> {
         self.all().into_iter().find(|budget| budget.is_exceeded())
     }
 
-    fn get_mut(&mut self, class: Class) -> &mut Budget {
+    fn get_mut(&mut self, class: Class) -> &mut ConnectionBudget {
         match class {
             Class::Unknown => &mut self.unknown,
             Class::Probe => &mut self.probe,

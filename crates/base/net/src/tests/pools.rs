@@ -94,6 +94,19 @@ async fn a_flood_displaces_no_probe_guest_or_user_even_if_it_asks_for_the_health
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connection_beyond_the_limit_stays_only_if_another_leaves_in_time() {
+    let (pool, memory) = clients(2, false);
+    let callers = [(); 4].map(|()| add(&pool, |_| {}));
+    assert_eq!(callers.each_ref().map(Caller::is_budgeted), [false, false, true, true]);
+    assert!(memory.admit(&callers[2]).is_err());
+    pool.remove(0);
+    callers[0].keep(None);
+    run(&pool, 13).await;
+    assert_eq!(callers.each_ref().map(Caller::is_closed), [false, false, false, true]);
+    assert!(!callers[2].is_budgeted());
+}
+
 #[tokio::test]
 async fn the_bytes_of_a_stranger_take_nothing_from_users_and_close_it_before_small_ones() {
     let (pool, memory) = clients(4_096, true);
@@ -167,7 +180,7 @@ async fn connect(address: SocketAddr, accepted: &mut Incoming) -> (TcpStream, Co
 
 #[tokio::test]
 async fn a_stranger_gives_its_socket_to_a_new_connection_whatever_its_protocol_is() {
-    let (pool, memory) = clients(3, true);
+    let (pool, memory) = clients(2, true);
     let listener =
         TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -212,6 +212,7 @@ impl Settings {
         }
         MachineConfig {
             retained_revisions: self.retained_revisions,
+            retained_key_bytes: 0,
             limits: Limits {
                 keys: self.command_keys,
                 released: self.released,

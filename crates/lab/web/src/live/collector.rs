@@ -109,7 +109,7 @@ async fn sample(shared: Arc<Shared>, address: String) {
                     shared.set_followed(node, edition);
                 }
             }
-            // The node runs, and sheds load.
+            // The node runs, and refuses calls.
             Err(error) if error.code() == Code::ResourceExhausted => {}
             Err(error) => {
                 lock(&shared.picture).failed(&address);

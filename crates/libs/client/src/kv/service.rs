@@ -223,10 +223,11 @@ impl Kv {
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT outside of 1,024 to 2^24 keys, or 4 MiB to 4 GiB. It needs an administrator.
+    /// INVALID_ARGUMENT outside of 1,024 to 2^24 keys, 4 MiB to 4 GiB, or 128 to 2,048 operations. It
+    /// needs an administrator.
     pub async fn set_write_limits(&self, limits: WriteLimits) -> Result<WriteLimits, Error> {
-        let WriteLimits { keys, bytes } = limits;
-        let request = SetWriteLimitsRequest { keys, bytes, ..Default::default() };
+        let WriteLimits { keys, bytes, operations } = limits;
+        let request = SetWriteLimitsRequest { keys, bytes, operations, ..Default::default() };
         Ok(self.client.call(request).await?.limits.unwrap_or_default())
     }
 

@@ -6,7 +6,7 @@
 
 use tokio::time::{Duration, sleep};
 
-use crate::{auth::principal::Principal, node::Api, operation::Class};
+use crate::{auth::principal::Principal, node::Api, operation::Operation};
 use quorate_net::{Caller, Full};
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_state_machine::Rights;
@@ -27,16 +27,17 @@ impl Api {
         }
     }
 
-    /// Classifies a connection by the rights of one of its calls. Fails if its tenant has too many.
+    /// Classifies a connection by the rights of one of its calls. Fails if the node or its tenant has too many.
     pub(crate) fn note_rights(
         &self,
         connection: &Caller,
         principal: &Principal,
         rights: &Rights,
-        class: Class,
+        operation: &Operation,
     ) -> Result<(), Refusal> {
         let classified = self.classify(connection, principal, rights);
-        classified.map_err(|full| self.admission().quotas.refuse(full, "connections", class))
+        classified
+            .or_else(|full| self.admission().budgets.refuse_surplus(full, operation, connection))
     }
 
     /// Moves a connection with a valid credential to its tenant's share.

@@ -1,10 +1,9 @@
-//! The gate that every call passes. It rejects calls when limits are reached (`overload.rs`,
-//! `quotas.rs`) or the node drains or cannot serve, and enforces deadlines.
+//! The gate that every call passes. It lets calls wait or rejects them when budgets are used up
+//! (`limits/`), rejects them while the node drains or cannot serve, and enforces deadlines.
 //!
-//! A rejected call was certainly not proposed, and its request was not read.
+//! A rejected call was certainly not proposed, and its request was not decoded.
 
 use core::{
-    cell::Cell,
     future::poll_fn,
     pin::{Pin, pin},
     task::Poll,
@@ -17,27 +16,25 @@ use super::{
     deadline::{self, DEADLINE_DEFAULT, Deadline, deadline_exceeded},
     drain::Drain,
     memory::Memory,
+    release::RELEASE_REQUESTED,
 };
 use crate::{
     auth::principal::Principal,
     call::{AdmittedCall, Call},
     limits::{
-        overload::{Overload, OverloadCause, OverloadControl, Slot},
-        quotas::{Limits, Quotas},
+        budgets::{Budgets, Limits, overloaded},
+        overload::{Demand, SHORT_TIMEOUT_MAX, Slot},
     },
     operation::{Class, Kind, Operation, Permission},
 };
-use quorate_metrics::Metrics;
-use quorate_net::{Caller, ConnectionMemory, Permit, REFLECTION_SERVICE, Tenant};
+use quorate_metrics::{Limit, Metrics};
+use quorate_net::{Caller, ConnectionMemory, Permit, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
 use quorate_replica::Outages;
 use quorate_types::Duration;
-
-/// The measured memory of a call that waits for its request.
-const OPEN_CALL_BYTES: usize = 8 << 10;
 
 /// The start of the paths of gRPC's health checks.
 const HEALTH_SERVICE: &str = "/grpc.health.";
@@ -49,7 +46,7 @@ pub struct Arrival {
     pub operation: &'static Operation,
     /// The caller's credential.
     pub principal: Principal,
-    /// The client's connection; without one, only the node's quotas apply.
+    /// The client's connection; without one, only the node's budgets apply.
     pub connection: Option<Caller>,
     /// How long the caller waits. Without it, calls that wait or stream have no deadline, and others
     /// have a minute.
@@ -59,9 +56,9 @@ pub struct Arrival {
 /// Why a call was not admitted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rejection {
-    /// Overload control rejected the call. This allocates nothing, so a front end can prepare its
-    /// responses.
-    Overloaded(Class, OverloadCause),
+    /// The call has a short deadline, and found no slot. This allocates nothing, so a front end can
+    /// prepare its responses.
+    Overloaded(Class),
     /// The call was refused for any other reason.
     Refused(Refusal),
 }
@@ -69,7 +66,7 @@ pub enum Rejection {
 impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
         match rejection {
-            Rejection::Overloaded(class, why) => why.refusal(class),
+            Rejection::Overloaded(class) => overloaded(class),
             Rejection::Refused(refusal) => refusal,
         }
     }
@@ -78,8 +75,7 @@ impl From<Rejection> for Refusal {
 /// Admits the calls of all front ends of a node. Clones share the limits.
 #[derive(Clone, Debug)]
 pub struct Admission {
-    overload: Option<Arc<Overload>>,
-    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) budgets: Arc<Budgets>,
     drain: Arc<Drain>,
     pub(crate) outages: Outages,
 }
@@ -88,10 +84,8 @@ impl Admission {
     /// Streams and waiting calls are refused during `outages`.
     #[must_use]
     pub fn new(limits: &Limits, drain: Drain, outages: Outages, metrics: &Metrics) -> Self {
-        let overload = (limits.overload_control == OverloadControl::Adaptive)
-            .then(|| Arc::new(Overload::new(limits.calls_max, metrics.clone())));
-        let quotas = Arc::new(Quotas::new(limits, metrics.clone()));
-        Self { overload, quotas, drain: Arc::new(drain), outages }
+        let budgets = Arc::new(Budgets::new(limits, metrics.clone()));
+        Self { budgets, drain: Arc::new(drain), outages }
     }
 
     /// Admits a call that arrives now. Call it as soon as the call is known, not when a future is
@@ -108,59 +102,73 @@ impl Admission {
         {
             connection.admit_as_probe();
         }
-        // Callers without a valid credential have a separate budget, so that they displace no tenant.
-        let is_unproven = connection.as_ref().is_some_and(|connection| {
-            connection.is_budgeted()
-                || (principal == Principal::Anonymous && self.quotas.memory.is_enforced())
-        });
-        // A forwarded read was admitted by its first node, and is not shed here.
-        let is_forwarded = matches!(principal, Principal::Forwarded(..));
-        let overload = if is_forwarded || is_unproven { None } else { self.overload.as_ref() };
-        let mut slot = None;
-        let tenant = connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant);
+        if let Some(connection) = connection.as_ref().filter(|_| !kind.is_exempt())
+            && connection.is_budgeted()
+            && let Err(full) = self.budgets.memory.admit(connection)
+        {
+            self.budgets.refuse_surplus(full, operation, connection).map_err(Rejection::Refused)?;
+        }
         if !kind.is_exempt() {
             if self.drain.streams.is_cancelled() {
                 return Err(Rejection::Refused(draining()));
-            }
-            if let Some(overload) = overload {
-                slot = overload
-                    .enter(kind, class, tenant)
-                    .map_err(|why| Rejection::Overloaded(class, why))?;
             }
             if let Some(refusal) = self.outages.current(needs) {
                 return Err(Rejection::Refused(refusal));
             }
         }
-        // A credential names the call's own tenant, who may be another one than the connection's.
-        let tenant =
-            if operation.permission == Permission::Public { tenant } else { Tenant::UNLIMITED };
-        let permit = if slot.is_some() {
-            None
-        } else {
-            let permit = self.fixed_permit(operation, connection.as_ref(), tenant, is_unproven);
-            Some(permit.map_err(Rejection::Refused)?)
-        };
+        // Callers without a valid credential have a separate budget, so that they displace no tenant.
+        let unproven = connection.as_ref().filter(|connection| {
+            connection.is_budgeted()
+                || (principal == Principal::Anonymous && self.budgets.memory.is_enforced())
+        });
+        let is_unproven = unproven.is_some();
+        // A forwarded read was admitted by its first node.
+        let is_reserved = operation.is_reserved() || matches!(principal, Principal::Forwarded(..));
+        let is_patient = is_reserved || timeout.is_none_or(|timeout| timeout > SHORT_TIMEOUT_MAX);
         let at = Instant::now();
         let deadline = Deadline::of(timeout, kind, at);
+        let tenant = connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant);
+        // The latency of calls that wait or stream says nothing about load.
+        let needs_slot = matches!(kind, Kind::Read | Kind::Change) && !is_unproven;
+        let demand = needs_slot.then(|| {
+            let deadline = deadline.map(|deadline| deadline.gate);
+            Demand { kind, class, tenant, is_reserved, is_patient, deadline }
+        });
+        let slot = demand.and_then(|demand| self.budgets.overload.try_enter(demand));
+        if needs_slot && slot.is_none() && !is_patient {
+            self.budgets.metrics.record_overload_refused(class.name(), Limit::Calls);
+            return Err(Rejection::Overloaded(class));
+        }
+        // A credential names the call's own tenant, who may be another one than the connection's.
+        let is_of_connection = needs_slot || operation.permission == Permission::Public;
+        let tenant = if is_of_connection { tenant } else { Tenant::UNLIMITED };
+        let permit = match unproven {
+            Some(connection) => self.budgets.admit_unproven(operation, connection),
+            None if slot.is_some() => Ok(None),
+            None => self.budgets.admit(operation, connection.as_ref(), tenant).map(Some),
+        };
+        let permit = permit.map_err(Rejection::Refused)?;
         let ticket = Ticket {
             operation,
             at,
             deadline,
+            demand,
             slot,
             // A call that may wait changes its permit after the request was read.
             permit: if kind == Kind::Wait { None } else { permit.clone() },
-            overload: overload.cloned(),
+            budgets: Arc::clone(&self.budgets),
             drain: Arc::clone(&self.drain),
         };
         let call = Call {
             operation,
             principal,
             deadline: deadline.map(|deadline| deadline.handler),
-            permit,
+            // A read or a change has its permit only until it gets a slot.
+            permit: if needs_slot { None } else { permit },
             is_unproven,
+            is_patient,
             connection,
-            overload: overload.cloned(),
-            quotas: Arc::clone(&self.quotas),
+            budgets: Arc::clone(&self.budgets),
             rights: None,
             tenant,
             outline_view: None,
@@ -174,34 +182,25 @@ impl Admission {
         Ok((AdmittedCall(call), ticket))
     }
 
-    /// Takes a permit of the fixed limits, for a call that is not subject to the adaptive one.
-    fn fixed_permit(
-        &self,
-        operation: &Operation,
-        connection: Option<&Caller>,
-        tenant: Tenant,
-        is_unproven: bool,
-    ) -> Result<Arc<Permit>, Refusal> {
-        let Operation { name, kind, class, .. } = *operation;
-        if kind.is_exempt() && name.starts_with(REFLECTION_SERVICE) {
-            self.quotas.admit_reflection(class, connection, is_unproven)
-        } else if is_unproven {
-            self.quotas.admit_unproven(class, connection)
-        } else {
-            self.quotas.admit((kind, class), connection, tenant)
-        }
+    /// Checks that a new connection is not beyond the limit, for a front end that closes it then.
+    ///
+    /// # Errors
+    /// `OVERLOADED`.
+    pub fn admit_connection(&self, connection: &Caller) -> Result<(), Refusal> {
+        let admitted = self.budgets.memory.admit(connection);
+        admitted.map_err(|full| self.budgets.refuse(full, Limit::Connections, Class::Keys))
     }
 
     /// The memory that the node holds for its connections.
     #[must_use]
     pub fn connection_memory(&self) -> &Arc<ConnectionMemory> {
-        &self.quotas.memory
+        &self.budgets.memory
     }
 
     /// Makes `held` cover the bytes of a request that have arrived and that its handler has not read.
     ///
     /// # Errors
-    /// `OVERLOADED` if there is no memory to spare. The front end discards the bytes then.
+    /// `OVERLOADED` if too many bytes wait. The front end discards the bytes then.
     pub fn hold_unread(
         &self,
         connection: &Caller,
@@ -212,17 +211,15 @@ impl Admission {
         if bytes <= Memory::UNCOUNTED_MAX {
             return Ok(());
         }
-        let share = self.quotas.bytes(Some(connection));
-        let covered = share.check_spare().and_then(|()| share.cover(held, bytes));
-        covered.map_err(|full| {
-            self.quotas.refuse_bytes(full, &ANY, bytes, false).with("stream", "ended")
+        self.budgets.memory.unread(Some(connection)).cover(held, bytes).map_err(|full| {
+            self.budgets.refuse_bytes(full, &ANY, bytes, false).with("stream", "ended")
         })
     }
 
-    /// The memory quotas of a call, for a front end that converts its messages before and after the gate.
+    /// The memory budgets of a call, for a front end that converts its messages before and after the gate.
     #[must_use]
     pub fn memory(&self, operation: &'static Operation, connection: &Caller) -> Memory {
-        Memory::new(Arc::clone(&self.quotas), Some(connection.clone()), operation)
+        Memory::new(Arc::clone(&self.budgets), Some(connection.clone()), operation)
     }
 
     /// The signals that end calls.
@@ -234,28 +231,17 @@ impl Admission {
     /// The size of the largest message that may be decoded, in bytes.
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
-        self.quotas.message_bytes_max
+        self.budgets.message_bytes_max
     }
 
     /// Changes the limit of open streams; those above it stay open.
     pub fn set_streams_max(&self, max: usize) {
-        self.quotas.set_streams_max(max);
+        self.budgets.set_streams_max(max);
     }
 }
 
 fn draining() -> Refusal {
     refusal(Reason::Draining, "this node is shutting down; use another node")
-}
-
-thread_local! {
-    /// Set by [`release_slot`] for the [`Ticket::run`] that polls it.
-    static RELEASE_REQUESTED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Releases the slot of the current call when it next waits. For a read that turns out to wait for
-/// something else than this node: its latency says nothing about load.
-pub(crate) fn release_slot() {
-    RELEASE_REQUESTED.set(true);
 }
 
 /// The right to run an admitted call.
@@ -265,9 +251,12 @@ pub struct Ticket {
     operation: &'static Operation,
     at: Instant,
     deadline: Option<Deadline>,
+    /// `None` if the call runs without a slot.
+    demand: Option<Demand>,
     slot: Option<Slot>,
+    /// Counts the call as open while it has no slot.
     permit: Option<Arc<Permit>>,
-    overload: Option<Arc<Overload>>,
+    budgets: Arc<Budgets>,
     drain: Arc<Drain>,
 }
 
@@ -284,17 +273,20 @@ impl Ticket {
         self.permit.clone()
     }
 
-    /// Waits for the request of a read or a change. If the request has not arrived yet, the call
-    /// releases its concurrency permit while it waits, and counts as memory of its connection
-    /// instead. So callers that never finish their requests cannot block others.
+    /// Waits for the request of a read or a change. If the request has not arrived yet, or waits for
+    /// memory, the call gives up its slot and counts as open. So callers that never finish their
+    /// requests cannot block others.
     ///
     /// # Errors
     /// As [`Ticket::run`], and `OVERLOADED`. Nothing was done.
     pub async fn receive<T>(
         &mut self,
-        call: &mut Call,
+        call: &Call,
         request: impl Future<Output = T>,
     ) -> Result<T, Refusal> {
+        if let Some(demand) = &mut self.demand {
+            demand.tenant = call.tenant;
+        }
         let mut request = pin!(request);
         if let Poll::Ready(request) =
             poll_fn(|context| Poll::Ready(request.as_mut().poll(context))).await
@@ -307,53 +299,48 @@ impl Ticket {
 
     async fn receive_later<T>(
         &mut self,
-        call: &mut Call,
+        call: &Call,
         request: impl Future<Output = T>,
     ) -> Result<T, Refusal> {
-        let Operation { kind, class, .. } = *self.operation;
-        let had_slot = self.slot.take().map(Slot::ignore).is_some();
-        self.permit = None;
-        call.permit = None;
-        let mut held = None;
-        Memory::of(call).hold_request(&mut held, OPEN_CALL_BYTES)?;
+        if let Some(slot) = self.slot.take() {
+            slot.ignore();
+            self.permit = Some(call.another_permit()?);
+        }
         let limit = self.at + DEADLINE_DEFAULT;
         let limit = self.deadline().map_or(limit, |deadline| deadline.min(limit));
-        let request = tokio::select! {
+        tokio::select! {
             biased;
-            request = timeout_at(limit, request) => request.map_err(|_| deadline::passed())?,
-            () = self.drain.requests.cancelled() => return Err(draining()),
-        };
-        if had_slot && let Some(overload) = &self.overload {
-            let slot = overload.acquire_slot(class, call.tenant);
-            self.slot = Some(slot.map_err(|cause| cause.refusal(class))?);
-        } else if call.is_unproven {
-            self.permit = Some(call.quotas.admit_unproven(class, call.connection.as_ref())?);
-        } else {
-            self.permit = Some(call.quotas.admit((kind, class), None, call.tenant)?);
+            request = timeout_at(limit, request) => request.map_err(|_| deadline::passed()),
+            () = self.drain.requests.cancelled() => Err(draining()),
         }
-        // Time spent waiting for the caller does not count as this node's latency.
-        self.at = Instant::now();
-        Ok(request)
     }
 
-    /// Runs everything from decoding the request until the response, or a stream's first response.
-    /// The latency steers overload control, unless `is_rejection` finds that the node did no work
-    /// because it is unavailable or full.
+    /// Waits for a slot. The call has not begun, so the first stage of a drain ends the wait.
+    async fn wait_for_slot(&mut self, demand: Demand) -> Result<(), Refusal> {
+        let slot = self.drain.streams.run_until_cancelled(self.budgets.slot(demand)).await;
+        self.slot = Some(slot.unwrap_or_else(|| Err(draining()))?);
+        self.permit = None;
+        Ok(())
+    }
+
+    /// Waits for a slot if the call needs one. Then runs everything from decoding the request until
+    /// the response, or a stream's first response. The latency steers overload control, unless
+    /// `is_rejection` finds that the node did no work because it is unavailable or full.
     ///
     /// # Errors
-    /// If the deadline or a drain ends the call first; `work` is dropped then.
+    /// If the call gets no slot in time, or the deadline or a drain ends it first; `work` is dropped then.
     pub async fn run<T>(
-        self,
+        mut self,
         mut work: impl Future<Output = T> + Unpin,
         is_rejection: impl FnOnce(&T) -> bool,
     ) -> Result<T, Refusal> {
-        let Self { operation, at, deadline, mut slot, mut permit, overload, drain } = self;
-        if deadline.is_some_and(|deadline| deadline.has_passed()) {
+        if self.deadline.is_some_and(|deadline| deadline.has_passed()) {
             return Err(deadline::passed());
         }
-        if let Some(overload) = &overload {
-            overload.measure(operation.class, at).await;
+        if let (Some(demand), None) = (self.demand, &self.slot) {
+            Box::pin(self.wait_for_slot(demand)).await?;
         }
+        let Self { operation, deadline, mut slot, mut permit, drain, .. } = self;
         let work = poll_fn(|context| {
             RELEASE_REQUESTED.set(false);
             let polled = Pin::new(&mut work).poll(context);
@@ -379,9 +366,8 @@ impl Ticket {
                 None => work.await,
             }
         };
-        if let Some((slot, overload)) = slot.zip(overload) {
-            let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));
-            overload.leave(slot, operation.kind, done.as_ref().is_ok_and(is_rejection), allowed);
+        if let Some(slot) = slot.filter(|_| done.as_ref().is_ok_and(is_rejection)) {
+            slot.ignore();
         }
         done
     }

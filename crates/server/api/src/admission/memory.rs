@@ -1,13 +1,14 @@
 //! Counts the memory of requests that have no response yet and of responses that clients are still
-//! reading, against the quotas of the node and of the connection.
+//! reading, against the budgets of the node and of the connection.
 //!
 //! Only a front end knows its buffers, so it keeps each permit as long as the bytes.
 
 use std::sync::Arc;
 
+use super::release::release_slot;
 use crate::{
     call::{AdmittedCall, Call},
-    limits::quotas::Quotas,
+    limits::budgets::Budgets,
     operation::{Class, Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};
@@ -23,10 +24,10 @@ const READ_STEP_BYTES: usize = 64 << 10;
 /// The size of the largest message on a connection that has not authenticated, in bytes.
 const UNAUTHENTICATED_MESSAGE_BYTES_MAX: usize = 128 << 10;
 
-/// The memory quotas that apply to a call.
+/// The memory budgets that apply to a call.
 #[derive(Clone, Debug)]
 pub struct Memory {
-    quotas: Arc<Quotas>,
+    budgets: Arc<Budgets>,
     connection: Option<Caller>,
     operation: &'static Operation,
     /// Whether responses wait for memory instead of being refused.
@@ -40,36 +41,36 @@ impl Memory {
     /// total.
     pub const UNCOUNTED_MAX: usize = 4 << 10;
 
-    /// The quotas of a call. They hold none of its permits.
+    /// The budgets of a call. They hold none of its permits.
     #[must_use]
     pub fn of(call: &Call) -> Self {
-        Self::new(Arc::clone(&call.quotas), call.connection.clone(), call.operation)
+        Self::new(Arc::clone(&call.budgets), call.connection.clone(), call.operation)
     }
 
-    /// The quotas of a call whose caller is not authenticated yet.
+    /// The budgets of a call whose caller is not authenticated yet.
     #[must_use]
     pub fn of_admitted(call: &AdmittedCall) -> Self {
         Self::of(&call.0)
     }
 
     pub(super) const fn new(
-        quotas: Arc<Quotas>,
+        budgets: Arc<Budgets>,
         connection: Option<Caller>,
         operation: &'static Operation,
     ) -> Self {
         let is_streamed = matches!(operation.kind, Kind::Stream);
         // Renewals are small, and delaying them would let sessions expire.
         let is_unpaced = matches!(operation.class, Class::Sessions);
-        Self { quotas, connection, operation, is_streamed, is_unpaced }
+        Self { budgets, connection, operation, is_streamed, is_unpaced }
     }
 
-    /// The same quotas for a response that is sent in parts. These wait like the responses of a stream.
+    /// The same budgets for a response that is sent in parts. These wait like the responses of a stream.
     #[must_use]
     pub fn in_parts(self) -> Self {
         Self { is_streamed: true, ..self }
     }
 
-    /// The same quotas for a stream whose responses are counted before it yields them. Delaying those
+    /// The same budgets for a stream whose responses are counted before it yields them. Delaying those
     /// would free no memory.
     #[must_use]
     pub fn unpaced(self) -> Self {
@@ -80,19 +81,43 @@ impl Memory {
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
         if self.connection.as_ref().is_some_and(Caller::is_budgeted) {
-            self.quotas.message_bytes_max.min(UNAUTHENTICATED_MESSAGE_BYTES_MAX)
+            self.budgets.message_bytes_max.min(UNAUTHENTICATED_MESSAGE_BYTES_MAX)
         } else {
-            self.quotas.message_bytes_max
+            self.budgets.message_bytes_max
         }
     }
 
     /// Makes `held` cover a request of this many bytes. Call it before they are allocated.
     ///
     /// # Errors
-    /// `OVERLOADED` if a quota is used up.
+    /// `OVERLOADED` if a budget is used up.
     pub fn hold_request(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
-        let refused = |full| self.quotas.refuse_bytes(full, self.operation, bytes, false);
+        let refused = |full| self.budgets.refuse_bytes(full, self.operation, bytes, false);
         self.share().cover(held, bytes).map_err(refused)
+    }
+
+    /// Waits until there is memory for a request of `size` bytes, of which `arrived` are read. All of it is
+    /// reserved at once, or incomplete requests could wait for each other forever. `None` for a caller
+    /// that is not known, whose bytes count only as they arrive.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if too many bytes wait.
+    pub async fn reserve_request(
+        &self,
+        arrived: usize,
+        size: usize,
+    ) -> Result<Option<Permit>, Refusal> {
+        if self.connection.as_ref().is_some_and(Caller::is_budgeted) {
+            return Ok(None);
+        }
+        let share = self.share();
+        if let Some(held) = share.try_acquire(size) {
+            return Ok(Some(held));
+        }
+        let unread = self.budgets.memory.unread(self.connection.as_ref()).take(arrived);
+        let _unread = unread
+            .map_err(|full| self.budgets.refuse_bytes(full, self.operation, arrived, false))?;
+        Ok(Some(share.acquire(size).await))
     }
 
     /// Makes `held` cover a request that takes this many bytes once it is decoded.
@@ -100,7 +125,7 @@ impl Memory {
     /// # Errors
     /// `TOO_LARGE` if that alone exceeds the share of a connection, otherwise as [`Memory::hold_request`].
     pub fn hold_decoded(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
-        let limit = self.quotas.response_bytes_max;
+        let limit = self.budgets.response_bytes_max;
         if bytes <= limit {
             return self.hold_request(held, bytes);
         }
@@ -117,19 +142,19 @@ impl Memory {
     /// `TOO_LARGE` if the response alone exceeds the share of a connection, otherwise as
     /// [`Memory::hold_request`].
     pub fn hold_read(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
-        // The permit grows in steps, because all calls share the quota's lock.
+        // The permit grows in steps, because all calls share the budget's lock.
         let bytes = match bytes {
             0..=Self::UNCOUNTED_MAX => return Ok(()),
             _ => bytes.next_multiple_of(READ_STEP_BYTES),
         };
-        if bytes > self.quotas.response_bytes_max {
-            return Err(too_large(self.quotas.response_bytes_max));
+        if bytes > self.budgets.response_bytes_max {
+            return Err(too_large(self.budgets.response_bytes_max));
         }
         self.hold_request(held, bytes)
     }
 
     /// Like [`Memory::hold_read`], for a stream that keeps the bytes between two responses. The
-    /// stream must not fill a quota, because [`Memory::back_pressure`] would then keep it from
+    /// stream must not fill a budget, because [`Memory::back_pressure`] would then keep it from
     /// releasing them.
     ///
     /// # Errors
@@ -140,7 +165,7 @@ impl Memory {
         }
         let mut grown = held.take();
         self.hold_read(&mut grown, bytes)?;
-        // One more step is taken and released at once, to check that the quota is not full.
+        // One more step is taken and released at once, to check that the budget is not full.
         self.hold_read(&mut grown, bytes + READ_STEP_BYTES)?;
         drop(grown.as_mut().map(|grown| grown.split(READ_STEP_BYTES)));
         *held = grown;
@@ -151,13 +176,13 @@ impl Memory {
     /// [`Memory::back_pressure`] instead.
     ///
     /// # Errors
-    /// If a quota is used up: `OUTCOME_UNKNOWN` for a change, otherwise `OVERLOADED`.
+    /// If a budget is used up: `OUTCOME_UNKNOWN` for a change, otherwise `OVERLOADED`.
     pub fn hold_response(&self, bytes: usize) -> Result<Permit, Refusal> {
         self.share().take(bytes).or_else(|full| {
             if self.is_streamed {
                 Ok(self.share().count(bytes))
             } else {
-                Err(self.quotas.refuse_bytes(full, self.operation, bytes, true))
+                Err(self.budgets.refuse_bytes(full, self.operation, bytes, true))
             }
         })
     }
@@ -174,11 +199,11 @@ impl Memory {
         let share = self.share();
         share.is_full().then(|| {
             let share = share.for_stream();
-            let quotas = Arc::clone(&self.quotas);
+            let budgets = Arc::clone(&self.budgets);
             async move {
                 tokio::select! {
                     biased;
-                    () = share.starved() => Err(starved(&quotas.metrics)),
+                    () = share.starved() => Err(starved(&budgets.metrics)),
                     _permit = share.wait(1) => Ok(()),
                 }
             }
@@ -186,7 +211,30 @@ impl Memory {
     }
 
     fn share(&self) -> Share {
-        self.quotas.bytes(self.connection.as_ref())
+        self.budgets.bytes(self.connection.as_ref())
+    }
+}
+
+impl Call {
+    /// Whether a read should drop its response of this many bytes, and [wait](Call::wait_for_memory).
+    pub(crate) fn lacks_memory_for(&self, bytes: usize) -> bool {
+        bytes > Memory::UNCOUNTED_MAX
+            && self.is_patient
+            && self.operation.kind == Kind::Read
+            && self.connection.is_some()
+            && !self.is_unproven
+            && self.budgets.bytes(self.connection.as_ref()).try_acquire(bytes).is_none()
+    }
+
+    /// Waits without a slot until there is memory for a response. Keep the permits while the response is
+    /// read again; its front end then counts it.
+    pub(crate) async fn wait_for_memory(
+        &self,
+        bytes: usize,
+    ) -> Result<(Arc<Permit>, Permit), Refusal> {
+        let open = self.waiting_permit()?;
+        release_slot();
+        Ok((open, self.budgets.bytes(self.connection.as_ref()).acquire(bytes).await))
     }
 }
 

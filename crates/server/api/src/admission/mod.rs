@@ -4,9 +4,10 @@ pub(crate) mod deadline;
 mod drain;
 mod gate;
 mod memory;
+mod release;
 
 pub use deadline::deadline_exceeded;
 pub use drain::Drain;
-pub(crate) use gate::release_slot;
 pub use gate::{Admission, Arrival, Rejection, Ticket};
 pub use memory::Memory;
+pub(crate) use release::release_slot;

@@ -32,7 +32,9 @@ use quorate_replica::{
     streaming::{Changes, Update, Updates, follow_rows},
     to_refusal,
 };
-use quorate_state_machine::{self as machine, ChangeKind, Keyspace, Rights, View, catch_refusal};
+use quorate_state_machine::{
+    self as machine, AUTHOR_BYTES_MAX, ChangeKind, Keyspace, Rights, View, catch_refusal,
+};
 use quorate_types::KeyRange;
 
 /// How often a version is validated if the schema keeps changing meanwhile.
@@ -92,10 +94,16 @@ impl Api {
     /// Validates a new version and proposes it with the result.
     pub(crate) async fn propose_document(
         &self,
-        op: Op,
+        mut op: Op,
         rights: &Arc<Rights>,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
+        if rights.is_known()
+            && let Some(author) = author_of(&mut op)
+        {
+            let user = rights.user();
+            user[..user.floor_char_boundary(AUTHOR_BYTES_MAX)].clone_into(author);
+        }
         let mut validations = 0;
         loop {
             validations += 1;
@@ -132,6 +140,18 @@ impl Api {
     ) -> Result<EffectiveResponse, Refusal> {
         let node_id = self.node.directory().node_id.value();
         Ok(EffectiveResponse { node_id, ..EffectiveResponse::clone(&self.settings.load()) })
+    }
+}
+
+fn author_of(op: &mut Op) -> Option<&mut String> {
+    match op {
+        Op::PublishConfig(PublishConfig { request: Some(request), .. }) => {
+            Some(&mut request.author)
+        }
+        Op::RollbackConfig(RollbackConfig { request: Some(request), .. }) => {
+            Some(&mut request.author)
+        }
+        _ => None,
     }
 }
 

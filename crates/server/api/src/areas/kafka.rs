@@ -194,11 +194,11 @@ impl Kafka<'_> {
         Err((refusal, Some(limited.until)))
     }
 
-    /// How long the rate of the namespace with this prefix would now delay a batch of so many records.
+    /// How long the rate of the namespace with this prefix would now delay a batch.
     #[must_use]
-    pub fn delay_of_batch(self, prefix: &str, records: usize) -> Duration {
+    pub fn delay_of_batch(self, prefix: &str) -> Duration {
         let namespace = prefix.strip_suffix('/');
-        namespace.map_or(Duration::ZERO, |name| self.api.rates.delay_of_batch(name, records))
+        namespace.map_or(Duration::ZERO, |name| self.api.rates.delay_of_batch(name))
     }
 
     /// Proposes an admitted batch, and returns the future of its outcome, which need not be polled yet.

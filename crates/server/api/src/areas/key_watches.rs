@@ -149,7 +149,12 @@ impl Api {
         let streams = usize::from(!is_alone) + for_range.min(RANGE_STREAMS_MAX);
         if streams > 0 {
             let connection = call.connection.as_ref();
-            call.permit = Some(call.quotas.admit_streams(streams, connection, tenant)?);
+            call.permit = Some(call.budgets.admit_streams(
+                streams,
+                call.operation.class,
+                connection,
+                tenant,
+            )?);
         }
         self.watch(LocalWatch { request, demand: Some(demand) }, call).await
     }

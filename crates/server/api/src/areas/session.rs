@@ -11,7 +11,7 @@ use crate::{
     node::{Api, invalid},
     read::Read,
 };
-use quorate_net::{FairSemaphore, Tenant};
+use quorate_net::{Budget, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -54,7 +54,7 @@ impl Api {
         F: Future<Output = Result<R, Refusal>> + Send + 'static,
     {
         let scope = self.guarded_scope(call.clone(), Vec::new());
-        let renewals = Arc::clone(&self.renewals);
+        let renewals = Arc::clone(&call.budgets.overload.reserve);
         let tenant = call.tenant;
         let api = Arc::clone(self);
         let call = Arc::new(call);
@@ -128,7 +128,7 @@ type PendingRenewal<R> = oneshot::Receiver<Result<R, Refusal>>;
 async fn keep_alive<Q, R, F>(
     mut requests: impl Stream<Item = Result<Q, Refusal>> + Unpin,
     renew: impl Fn(Q) -> F,
-    renewals: Arc<FairSemaphore>,
+    renewals: Arc<Budget>,
     tenant: Tenant,
     queue: Queue<R>,
 ) -> Result<(), Refusal>

@@ -35,7 +35,7 @@ pub enum Principal {
     Certificate(Arc<[String]>),
     /// A part of this node that acts as a user, such as DNS.
     User(Arc<str>),
-    /// A client whose read a member has admitted and forwards. Such a call is not shed, and is not
+    /// A client whose read a member has admitted and forwards. Such a call has a reserve, and is not
     /// forwarded again.
     Forwarded(NodeId, Arc<Self>),
 }

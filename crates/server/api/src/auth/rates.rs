@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use tokio::time::Instant;
 
-use super::buckets::{Buckets, Meter, Source};
+use super::buckets::{Buckets, Meter};
 use quorate_proto::{
     auth::v1::{Access, Kind, Namespace},
     command::v1::{Reason, Refusal, command::Op},
@@ -60,6 +60,8 @@ struct Charge<'a> {
     request: &'a dyn Requires,
     meter: Meter,
     counts_locks: bool,
+    /// Whether each name counts, and not only the request.
+    is_per_name: bool,
     /// Whether its writes to streams are events.
     adds_events: bool,
     /// The account for what belongs to no namespace.
@@ -72,19 +74,17 @@ impl<'a> Charge<'a> {
     fn of(op: &'a Op, rate: Rate, home: Option<&'a [u8]>, is_administrator: bool) -> Option<Self> {
         let meter = match rate {
             Rate::CountedEarlier => return None,
-            Rate::Counted => Meter::Write(Source::Objects),
-            Rate::CountedWithLocks => Meter::Write(Source::Locks),
-            Rate::Commit { .. } => Meter::Commit,
+            Rate::Counted | Rate::CountedWithLocks | Rate::Commit { .. } => Meter::Write,
             _ if is_administrator => return None,
-            Rate::Abort { by_resolver: false } => Meter::Abort,
-            Rate::Abort { by_resolver: true } => Meter::ResolverAbort,
-            Rate::Control => Meter::Control,
-            Rate::Report => Meter::Report,
+            Rate::Abort { .. } => Meter::Write,
+            Rate::Control | Rate::Report => Meter::Control,
             Rate::Erasure => Meter::Erasure,
             Rate::Freeing => Meter::Freeing,
         };
         let counts_locks = !matches!(rate, Rate::Counted | Rate::Commit { .. });
-        Some(Self { request: op, meter, counts_locks, adds_events: policy(op).adds_events(), home })
+        let is_per_name = meter == Meter::Write && !matches!(rate, Rate::Abort { .. });
+        let adds_events = policy(op).adds_events();
+        Some(Self { request: op, meter, counts_locks, is_per_name, adds_events, home })
     }
 }
 
@@ -116,13 +116,12 @@ impl Accounts {
         }
     }
 
-    /// Fills `costs`, and returns the meter.
-    fn price(&mut self, charge: Charge<'_>) -> Meter {
-        let Charge { request, mut meter, counts_locks, adds_events, home } = charge;
+    /// Fills `costs`.
+    fn price(&mut self, charge: Charge<'_>) {
+        let Charge { request, counts_locks, is_per_name, adds_events, home, .. } = charge;
         let Self { positions, costs, .. } = self;
         let mut is_charged = false;
         let mut is_change = false;
-        let is_per_name = matches!(meter, Meter::Write(_) | Meter::Commit);
         costs.clear();
         let mut add = |namespace: Option<&[u8]>, count: f64, is_event: bool| {
             let named = namespace.and_then(|name| positions.get(name));
@@ -158,29 +157,22 @@ impl Accounts {
                 }
                 _ => return,
             };
-            match (meter, kind) {
-                (Meter::Write(Source::Objects), Kind::Key) => meter = Meter::Write(Source::Keys),
-                (Meter::Write(Source::Objects), Kind::Stream) => {
-                    meter = Meter::Write(Source::Events);
-                }
-                _ => {}
-            }
             is_charged = true;
             add(namespace, count, adds_events && kind == Kind::Stream);
         });
         if !is_charged {
             add(None, 1.0, false);
         }
-        meter
     }
 
     /// Takes all tokens of a request, or none.
     fn take(&mut self, charge: Charge<'_>, now: impl FnOnce() -> Instant) -> Option<RateLimited> {
-        let meter = self.price(charge);
+        let meter = charge.meter;
+        self.price(charge);
         let now = self.costs.first().map(|_| now())?;
-        for &(account, count) in &self.costs {
+        for &(account, _) in &self.costs {
             let ((name, quota), buckets) = &mut self.limited[account];
-            let wait = buckets.wait(meter, count, now);
+            let wait = buckets.wait(meter, now);
             if !wait.is_zero() {
                 let refusal = rate_limited((name, quota), buckets, meter, wait);
                 return Some(RateLimited { refusal, until: now + wait });
@@ -193,14 +185,12 @@ impl Accounts {
     }
 
     /// Takes the tokens of a request that passes although there are none.
-    fn overdraw(&mut self, mut charge: Charge<'_>, now: Instant) {
-        if charge.meter == Meter::ResolverAbort {
-            charge.meter = Meter::Report;
-        }
-        let meter = self.price(charge);
+    fn overdraw(&mut self, charge: Charge<'_>, now: Instant) {
+        let meter = charge.meter;
+        self.price(charge);
         for &(account, count) in &self.costs {
             let buckets = &mut self.limited[account].1;
-            buckets.wait(meter, count, now);
+            buckets.wait(meter, now);
             buckets.take(meter, count);
         }
     }
@@ -254,7 +244,11 @@ impl Rates {
         op: &Op,
         rate: Rate,
     ) -> Result<(), Refusal> {
-        let charge = Charge::of(op, rate, home_of(rights), rights.is_administrator());
+        let mut charge = Charge::of(op, rate, home_of(rights), rights.is_administrator());
+        if let (Some(charge), Rate::Abort { by_resolver: true }) = (&mut charge, rate) {
+            // That slows the resolver's reports, and not the writes of the applications.
+            charge.meter = Meter::Control;
+        }
         self.with_accounts(node, rights.head().version, |accounts| {
             charge.map(|charge| accounts.overdraw(charge, Instant::now()))
         })?;
@@ -268,20 +262,25 @@ impl Rates {
         rights: &Rights,
         request: &dyn Requires,
     ) -> Result<Option<RateLimited>, Refusal> {
-        let meter = Meter::Write(Source::Waiting);
         let home = home_of(rights);
-        let charge = Charge { request, meter, counts_locks: false, adds_events: true, home };
+        let charge = Charge {
+            request,
+            meter: Meter::Bulk,
+            counts_locks: false,
+            is_per_name: true,
+            adds_events: true,
+            home,
+        };
         self.charge(node, rights, charge)
     }
 
-    /// How long a batch of so many of Kafka's records would have to wait in a namespace. Takes nothing.
-    pub(crate) fn delay_of_batch(&self, namespace: &str, records: usize) -> Duration {
+    /// How long a batch of Kafka's records would have to wait in a namespace. Takes nothing.
+    pub(crate) fn delay_of_batch(&self, namespace: &str) -> Duration {
         let mut accounts = lock(&self.0);
         let Some(&[Some(account), _]) = accounts.positions.get(namespace.as_bytes()) else {
             return Duration::ZERO;
         };
-        let meter = Meter::Write(Source::Waiting);
-        accounts.limited[account].1.wait(meter, records as f64, Instant::now())
+        accounts.limited[account].1.wait(Meter::Bulk, Instant::now())
     }
 
     /// Counts a command that this node proposes for the first of these names that is in a namespace.
@@ -300,7 +299,7 @@ impl Rates {
             let now = Instant::now();
             for account in both.into_iter().flatten() {
                 let buckets = &mut accounts.limited[account].1;
-                wait = wait.max(buckets.wait(Meter::Background, 1.0, now));
+                wait = wait.max(buckets.wait(Meter::Background, now));
                 buckets.take(Meter::Background, 1.0);
             }
             (!wait.is_zero()).then(|| now + wait)
@@ -346,7 +345,6 @@ mod tests {
         auth::v1::Quotas,
         event::v1::{AppendRequest, Event, SetPrefixLimitsRequest},
         kv::v1::PutRequest,
-        lock::v1::AcquireRequest,
     };
 
     fn namespaces(rate: u64) -> Vec<Namespace> {
@@ -407,20 +405,13 @@ mod tests {
     }
 
     #[test]
-    fn no_other_command_takes_the_tokens_of_locks_sessions_or_keys() {
-        let put = PutRequest { key: "a/k".into(), ..PutRequest::default() };
-        let acquire = AcquireRequest { name: "a/l".into(), ..AcquireRequest::default() };
-        for spared in [put.into(), acquire.into(), Op::OpenSession(Default::default())] {
-            let now = Instant::now();
-            let accounts = &mut accounts(1, now);
-            let is_other = |op: &Op| {
-                !matches!(op, Op::Put(_) | Op::Acquire(_) | Op::Proclaim(_) | Op::OpenSession(_))
-            };
-            for op in Op::all().filter(is_other) {
-                (0..20).for_each(|_| drop(offer(accounts, &op, "a", now)));
-            }
-            assert!(offer(accounts, &spared, "a", now).is_none(), "{spared:?}");
+    fn no_write_takes_the_tokens_of_releases() {
+        let now = Instant::now();
+        let accounts = &mut accounts(1, now);
+        for op in Op::all().filter(|op| policy(op).rate != Rate::Freeing) {
+            (0..20).for_each(|_| drop(offer(accounts, &op, "a", now)));
         }
+        assert!(offer(accounts, &Op::Release(Default::default()), "a", now).is_none());
     }
 
     #[test]

@@ -1,12 +1,9 @@
-//! What the calls of a node share: quotas of concurrent calls and memory, and overload control.
+//! What the calls of a node share: its budgets, and the limit on calls that follows their latency.
 
-mod adaptive;
+pub(crate) mod budgets;
 pub(crate) mod fetch_locks;
 pub(crate) mod large_writes;
 pub(crate) mod overload;
-pub(crate) mod quotas;
-mod shed;
 pub(crate) mod sql_memory;
 pub(crate) mod tenants;
 pub(crate) mod topic_names;
-pub(crate) mod turns;

@@ -1,46 +1,34 @@
-//! Overload control. An adaptive limit bounds the calls in flight: it follows their latency, and
-//! each request class can use only a part of it. In addition, calls are shed by class while
-//! runnable tasks wait too long for the CPU.
+//! Overload control: the budget of reads and writes in flight, and the reserve beside it (decision 13).
 //!
-//! Lists are shed first, then keys, then locks. Calls that keep sessions alive are never shed: a
-//! session that expires under load releases its locks and registrations, which causes more load.
-//! Rejected calls were not begun and did not wait, because a queue here would use the time that the
-//! calls behind it lack. To make rejections cheap, calls are checked before any other work, and front
-//! ends can prepare the responses. The check never reads a request; the handler of a range read
-//! does, and then asks for admission as a list.
+//! The budget's size follows the latency, relative to the callers' deadlines: additive increase and
+//! multiplicative decrease, after `AIMDLimit` and `WindowedLimit` in Netflix's `concurrency-limits`.
+//! A call that finds no slot waits for one. If its deadline is short, it is refused at once instead,
+//! because a queue would use the time that the calls behind it lack.
 //!
-//! A tenant inside its share of the limit is not rejected while another one is above its own.
+//! Renewals run in the reserve: a session that expires under load releases its locks and
+//! registrations, which causes more load.
 
 use std::sync::{
-    Arc,
+    Arc, Mutex,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{
-    adaptive::{AdaptiveLimit, Permit},
-    shed::{self, LoadShed},
-};
 use crate::operation::{Class, Kind};
 use quorate_metrics::{Metrics, OverloadReading};
-use quorate_net::{Quota, Resource, Tenant};
-use quorate_proto::{
-    command::v1::{Reason, Refusal},
-    refusal,
-    status::retry_delay,
-};
-use quorate_types::Duration;
+use quorate_net::{Budget, Permit, Resource, Tenant};
+use quorate_proto::{command::v1::Refusal, status::retry_delay};
+use quorate_types::{Duration, lock};
 
-/// The assumed deadline of calls. If a call has a shorter deadline, its latency gets a
-/// proportionally higher weight: the mean latency may be half of the deadline, as the limit's target
-/// is half of this. That applies only to a latency that the load has raised, because the caller
-/// chooses the deadline.
-const ASSUMED_TIMEOUT: Duration = Duration::from_millis(500);
+/// A call with a longer deadline is patient: it waits for a slot.
+pub(crate) const SHORT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+
+/// The limit decreases if the calls take more than this part of their time, on average.
+const LOAD_MAX: f64 = 0.25;
 
 /// Shorter deadlines count as this one: missing a few milliseconds is no sign of overload.
-const ASSUMED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// A call that begins with at most this many in flight measures the baseline latency.
 const BASELINE_CALLS_MAX: usize = 64;
@@ -48,60 +36,23 @@ const BASELINE_CALLS_MAX: usize = 64;
 /// A latency of this many times the baseline counts as raised by load.
 const LOADED_LATENCY_FACTOR: u32 = 2;
 
-/// How long a runnable task may wait for the CPU. Tens of milliseconds are normal on a busy
-/// machine. This covers load that the limit does not control, such as streams or other processes.
-const DELAY_TARGET: Duration = Duration::from_millis(100);
+/// The limit is multiplied by this after a window above [`LOAD_MAX`] in which at least [`LIMIT_MIN`]
+/// calls were in flight. It starts at its maximum, and reaches its minimum within two seconds.
+const DECREASE_FACTOR: f64 = 0.8;
 
-/// How long the delay must stay above [`DELAY_TARGET`].
-const DELAY_INTERVAL: Duration = Duration::from_millis(200);
+/// After any window below [`LOAD_MAX`], the limit grows by this part: to its maximum in six seconds.
+const GROWTH: f64 = 0.05;
 
-/// How a node limits concurrent calls.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum OverloadControl {
-    /// An adaptive limit that follows the latency, up to the fixed one, and shedding of less
-    /// important classes.
-    #[default]
-    Adaptive,
-    /// Only the fixed limits.
-    Fixed,
-}
+/// The minimum of the limit. Concurrent writes share an fsync and a replication round, so a low
+/// limit means low throughput; a pause of all calls, such as an election, must not cause that.
+const LIMIT_MIN: usize = 256;
 
-/// Why a call was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OverloadCause {
-    /// The part of the limit for the call's class is in use.
-    Limit,
-    /// The call's class is being shed.
-    Shed,
-}
+/// A window lasts this long, or until it has [`WINDOW_CALLS_MIN`] calls.
+const WINDOW: Duration = Duration::from_millis(100);
+const WINDOW_CALLS_MIN: u32 = 10;
 
-impl OverloadCause {
-    /// The label of this cause in metrics.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Limit => "limit",
-            Self::Shed => "shed",
-        }
-    }
-
-    /// The refusal of a rejected call of this class.
-    #[must_use]
-    pub fn refusal(self, class: Class) -> Refusal {
-        let class = class.name();
-        let message = match self {
-            Self::Limit => format!(
-                "too many concurrent calls, no more {class} are accepted: retry later or use \
-                 another node"
-            ),
-            Self::Shed => format!(
-                "node overloaded: requests of class {class} are shed before more important ones; \
-                 retry later or use another node"
-            ),
-        };
-        refusal(Reason::Overloaded, message).with("class", class)
-    }
-}
+/// Calls of locks that find no slot may use the reserve, up to this part of the limit.
+const LOCKS_DIVISOR: usize = 10;
 
 /// The baseline latency of one kind of call, without load, in nanoseconds: an average that rises
 /// quickly and falls slowly, so that it is near the slower calls of a mix.
@@ -130,156 +81,174 @@ pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
     result.as_ref().is_err_and(|refusal| retry_delay(refusal.reason()).is_some())
 }
 
-/// A call in flight.
+/// A call that needs a slot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    pub(crate) kind: Kind,
+    pub(crate) class: Class,
+    pub(crate) tenant: Tenant,
+    /// Whether it runs in the reserve.
+    pub(crate) is_reserved: bool,
+    /// Whether it waits for a slot.
+    pub(crate) is_patient: bool,
+    pub(crate) deadline: Option<Instant>,
+}
+
+/// A call in flight. When it is dropped, its latency steers the limit.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    /// `None` if the call was admitted beyond the limit.
-    permit: Option<Permit>,
-    _of_tenant: Option<quorate_net::Permit>,
+    _permit: Permit,
+    /// `None` in the reserve.
+    sample: Option<Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    overload: Arc<Overload>,
+    kind: Kind,
+    since: Instant,
+    deadline: Option<Instant>,
+    /// The number of calls in flight when it began, including this one.
+    in_flight: usize,
 }
 
 impl Slot {
     /// Releases the slot without reporting a latency.
-    pub(crate) fn ignore(self) {
-        self.permit.into_iter().for_each(|permit| permit.end(None));
+    pub(crate) fn ignore(mut self) {
+        self.sample = None;
     }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if let Some(sample) = &self.sample {
+            sample.overload.record(sample);
+        }
+    }
+}
+
+/// The calls that are evaluated together.
+#[derive(Debug, Default)]
+struct Window {
+    since: Option<Instant>,
+    calls: u32,
+    /// The sum of the parts of their time that they took.
+    load_sum: f64,
+    in_flight_max: usize,
 }
 
 /// The overload control of a node.
 #[derive(Debug)]
 pub(crate) struct Overload {
-    limit: Arc<AdaptiveLimit>,
-    /// Counts the slots of tenants, and those beyond the limit.
-    tenants: Arc<Quota>,
-    shed: Arc<LoadShed>,
+    calls: Arc<Budget>,
+    /// For renewals, reads that peers forward, and the cluster's status.
+    pub(crate) reserve: Arc<Budget>,
+    calls_max: usize,
+    window: Mutex<Window>,
     reads: BaselineLatency,
     changes: BaselineLatency,
-    metrics: Metrics,
 }
 
 impl Overload {
-    pub(crate) fn new(calls_max: usize, metrics: Metrics) -> Self {
-        let limit = Arc::new(AdaptiveLimit::new(calls_max));
-        let shed = Arc::new(LoadShed::new(shed::Config {
-            target: DELAY_TARGET,
-            interval: DELAY_INTERVAL,
-            classes: 4,
-            never_shed: 1,
-        }));
+    pub(crate) fn new(calls_max: usize, metrics: &Metrics) -> Arc<Self> {
+        let calls = Budget::new(Resource::Work, calls_max);
         metrics.read_overload({
-            let limit = Arc::clone(&limit);
-            let shed = Arc::clone(&shed);
+            let calls = Arc::clone(&calls);
             move || OverloadReading {
-                limit: limit.limit(),
-                in_flight: limit.in_flight(),
-                pressure: shed.pressure(),
+                limit: calls.max(),
+                in_flight: calls.taken(),
+                waiting: calls.waiting(),
             }
         });
-        Self {
-            limit,
-            tenants: Quota::new(Resource::Calls, calls_max),
-            shed,
+        Arc::new(Self {
+            calls,
+            reserve: Budget::new(Resource::Work, calls_max),
+            calls_max,
+            window: Mutex::default(),
             reads: BaselineLatency::default(),
             changes: BaselineLatency::default(),
-            metrics,
+        })
+    }
+
+    /// Whether a list may run that cannot wait. Such lists leave half of the limit to other calls.
+    pub(crate) fn has_space_for_list(&self, tenant: Tenant) -> bool {
+        self.calls.taken() <= self.calls.max() / 2
+            || self.calls.available_to(tenant) > 0 && self.calls.is_inside_share(tenant)
+    }
+
+    /// A slot, if the call need not wait for it.
+    pub(crate) fn try_enter(self: &Arc<Self>, demand: Demand) -> Option<Slot> {
+        let Demand { class, tenant, is_reserved, is_patient, .. } = demand;
+        let one_of = |budget: &Arc<Budget>| budget.of(None).for_tenant(tenant).try_acquire(1);
+        let reserved = || one_of(&self.reserve).map(|_permit| Slot { _permit, sample: None });
+        if is_reserved {
+            return reserved();
+        }
+        if class == Class::Lists && !is_patient && !self.has_space_for_list(tenant) {
+            return None;
+        }
+        one_of(&self.calls).map(|permit| self.slot(permit, demand)).or_else(|| {
+            let has_space = self.reserve.taken() < self.calls.max() / LOCKS_DIVISOR;
+            (class == Class::Locks && has_space).then(reserved)?
+        })
+    }
+
+    /// Waits for a slot. Cancel safe.
+    pub(crate) async fn enter(self: &Arc<Self>, demand: Demand) -> Slot {
+        if demand.is_reserved {
+            Slot { _permit: self.reserve.acquire(demand.tenant).await, sample: None }
+        } else {
+            self.slot(self.calls.acquire(demand.tenant).await, demand)
         }
     }
 
-    /// Admits or rejects a call that turned out to be a list.
-    pub(crate) fn admit_list(&self, tenant: Tenant) -> Result<(), Refusal> {
-        let class = Class::Lists;
-        let admission = self.check_shedding(class, tenant).and_then(|()| {
-            if self.limit.fits(class) {
-                Ok(())
-            } else {
-                self.reject(class, tenant, OverloadCause::Limit)
-            }
-        });
-        admission.map_err(|why| why.refusal(class))
+    fn slot(self: &Arc<Self>, _permit: Permit, Demand { kind, deadline, .. }: Demand) -> Slot {
+        let overload = Arc::clone(self);
+        let in_flight = self.calls.taken();
+        let sample = Sample { overload, kind, since: Instant::now(), deadline, in_flight };
+        Slot { _permit, sample: Some(sample) }
     }
 
-    /// Measures how long an admitted call waited for the CPU, if a measurement is due.
-    pub(crate) async fn measure(&self, class: Class, arrival: Instant) {
-        self.shed.measure(class as u8, arrival).await;
-    }
-
-    /// Admits a call, with a slot if the limit applies to it.
-    pub(crate) fn enter(
-        &self,
-        kind: Kind,
-        class: Class,
-        tenant: Tenant,
-    ) -> Result<Option<Slot>, OverloadCause> {
-        self.check_shedding(class, tenant)?;
-        // The latency of calls that wait or stream says nothing about load. And calls that keep
-        // sessions alive must not wait until a new overload is over: lowering a limit takes time.
-        if !matches!(kind, Kind::Read | Kind::Change) || class == Class::Sessions {
-            return Ok(None);
-        }
-        self.acquire_slot(class, tenant).map(Some)
-    }
-
-    pub(crate) fn acquire_slot(&self, class: Class, tenant: Tenant) -> Result<Slot, OverloadCause> {
-        let permit = self.limit.try_acquire(class);
-        if permit.is_none() {
-            self.reject(class, tenant, OverloadCause::Limit)?;
-        }
-        let is_counted = tenant.is_limited() || permit.is_none();
-        let _of_tenant = is_counted.then(|| self.tenants.of(None).for_tenant(tenant).count(1));
-        Ok(Slot { permit, _of_tenant })
-    }
-
-    /// Releases a slot and reports the call's latency, relative to its deadline `allowed`, unless it
-    /// was rejected.
-    pub(crate) fn leave(
-        &self,
-        slot: Slot,
-        kind: Kind,
-        was_rejected: bool,
-        allowed: Option<Duration>,
-    ) {
-        let Some(slot) = slot.permit else { return };
-        if was_rejected {
-            return slot.end(None);
-        }
-        let baseline = if kind == Kind::Read { &self.reads } else { &self.changes };
-        let latency = slot.age();
-        // If the deadline may have ended the call, its duration is only a lower bound of the
-        // latency.
-        let hit_deadline = allowed.is_some_and(|allowed| latency >= allowed / 2);
-        if slot.in_flight() <= BASELINE_CALLS_MAX && (!hit_deadline || latency > baseline.get()) {
+    /// The part of its time that a call took. The caller chooses the deadline, so a short one counts
+    /// only for a latency that the load has raised.
+    fn load(&self, sample: &Sample, latency: Duration) -> f64 {
+        let allowed = sample.deadline.map_or(Duration::MAX, |deadline| deadline - sample.since);
+        let baseline = if sample.kind == Kind::Read { &self.reads } else { &self.changes };
+        // If the deadline may have ended the call, its duration is only a lower bound of the latency.
+        let hit_deadline = latency >= allowed / 2;
+        if sample.in_flight <= BASELINE_CALLS_MAX && (!hit_deadline || latency > baseline.get()) {
             baseline.record(latency);
         }
-        let allowed = allowed.filter(|_| latency > LOADED_LATENCY_FACTOR * baseline.get());
-        let effective_timeout = allowed
-            .map_or(ASSUMED_TIMEOUT, |allowed| allowed.clamp(ASSUMED_TIMEOUT_MIN, ASSUMED_TIMEOUT));
-        slot.end(Some(latency.mul_f64(ASSUMED_TIMEOUT.div_duration_f64(effective_timeout))));
-    }
-
-    fn check_shedding(&self, class: Class, tenant: Tenant) -> Result<(), OverloadCause> {
-        if self.shed.admit(class as u8) {
-            Ok(())
+        let is_raised = latency > LOADED_LATENCY_FACTOR * baseline.get();
+        latency.div_duration_f64(allowed.max(if is_raised {
+            TIMEOUT_MIN
         } else {
-            self.reject(class, tenant, OverloadCause::Shed)
-        }
+            SHORT_TIMEOUT_MAX
+        }))
     }
 
-    /// Fails, unless another tenant causes the overload.
-    fn reject(
-        &self,
-        class: Class,
-        tenant: Tenant,
-        why: OverloadCause,
-    ) -> Result<(), OverloadCause> {
-        if self.tenants.taken() > 0 && self.tenants.is_crowded_out(tenant, self.limit.limit()) {
-            return Ok(());
+    /// Records a call that has ended, and evaluates a complete window.
+    fn record(&self, sample: &Sample) {
+        let now = Instant::now();
+        let load = self.load(sample, now - sample.since);
+        let mut window = lock(&self.window);
+        let since = *window.since.get_or_insert(now);
+        window.calls += 1;
+        window.load_sum += load;
+        window.in_flight_max = window.in_flight_max.max(sample.in_flight);
+        if window.calls < WINDOW_CALLS_MIN || now - since < WINDOW {
+            return;
         }
-        Err(self.refused(class, why))
-    }
-
-    fn refused(&self, class: Class, why: OverloadCause) -> OverloadCause {
-        self.metrics.record_overload_refused(class.name(), why.name());
-        why
+        let Window { calls, load_sum, in_flight_max, .. } = std::mem::take(&mut *window);
+        let factor = if load_sum / f64::from(calls) <= LOAD_MAX {
+            1.0 + GROWTH
+        } else if in_flight_max >= LIMIT_MIN {
+            DECREASE_FACTOR
+        } else {
+            return;
+        };
+        let limit = (self.calls.max() as f64 * factor) as usize;
+        self.calls.set_max(limit.max(LIMIT_MIN).min(self.calls_max));
     }
 }
 
@@ -288,150 +257,66 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::limits::adaptive::{LATENCY_MAX, LIMIT_MIN};
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn is_admitted(overload: &Overload, class: Class) -> bool {
-        overload.enter(Kind::Change, class, Tenant::UNLIMITED).is_ok()
-    }
-
-    /// Reports a high delay until this many tenths of a class are shed.
-    async fn stand(overload: &Overload, pressure: u32) {
-        for _ in 0..5_000 {
-            if overload.shed.pressure() >= pressure {
-                return;
-            }
-            advance(MS).await;
-            overload.shed.observe(Class::Keys as u8, 120 * MS);
+    fn demand(class: Class, timeout: Duration) -> Demand {
+        Demand {
+            kind: Kind::Change,
+            class,
+            tenant: Tenant::UNLIMITED,
+            is_reserved: class == Class::Sessions,
+            is_patient: timeout > SHORT_TIMEOUT_MAX,
+            deadline: Some(Instant::now() + timeout),
         }
-        panic!("the pressure never came to {pressure}");
     }
 
-    fn refused(metrics: &Metrics, class: Class, why: &str) -> String {
-        let row = format!(
-            "quorate_overload_refused_total{{class=\"{}\",reason=\"{why}\"}} ",
-            class.name()
-        );
-        let text = metrics.encode();
-        let line = text.lines().find_map(|line| line.strip_prefix(&row));
-        line.expect("the row is there from the start").to_owned()
+    fn fill(overload: &Arc<Overload>, demand: Demand, count_max: usize) -> Vec<Slot> {
+        std::iter::from_fn(|| overload.try_enter(demand)).take(count_max).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lists_are_shed_first_and_sessions_never() {
-        let metrics = Metrics::new();
-        let overload = Overload::new(1_000, metrics.clone());
+    async fn hurried_lists_leave_half_to_keys_and_locks_and_renewals_have_the_reserve() {
+        let overload = Overload::new(100, &Metrics::new());
         let classes = [Class::Lists, Class::Keys, Class::Locks, Class::Sessions];
-        let admitted =
-            || classes.map(|class| (0..10).filter(|_| is_admitted(&overload, class)).count());
-        assert_eq!(admitted(), [10, 10, 10, 10]);
-        stand(&overload, 10).await;
-        assert_eq!(admitted(), [0, 10, 10, 10], "lists, wholly");
-        stand(&overload, 20).await;
-        assert_eq!(admitted(), [0, 0, 10, 10], "keys too");
-        stand(&overload, 30).await;
-        assert_eq!(admitted(), [0, 0, 0, 10]);
-        assert_eq!(
-            overload.admit_list(Tenant::UNLIMITED).map_err(|why| why.reason()),
-            Err(Reason::Overloaded)
-        );
-        assert_eq!(refused(&metrics, Class::Lists, "shed"), "31");
-        assert_eq!(refused(&metrics, Class::Sessions, "shed"), "0");
-        advance(Duration::from_secs(60)).await;
-        assert_eq!(admitted(), [10, 10, 10, 10], "no call waits any more");
+        let mut held = classes.map(|class| fill(&overload, demand(class, MS), usize::MAX));
+        assert_eq!(held.each_ref().map(Vec::len), [51, 49, 10, 90]);
+        held[1].clear();
+        let patient = demand(Class::Lists, 2 * SHORT_TIMEOUT_MAX);
+        assert_eq!(fill(&overload, patient, usize::MAX).len(), 49);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_class_fills_its_part_of_the_limit() {
-        let metrics = Metrics::new();
-        let overload = Overload::new(100, metrics.clone());
-        let fill = |class| {
-            let slots =
-                std::iter::from_fn(|| overload.enter(Kind::Change, class, Tenant::UNLIMITED).ok());
-            slots.collect::<Vec<_>>()
-        };
-        let lists = fill(Class::Lists);
-        assert_eq!(lists.len(), 50);
-        let why = overload
-            .enter(Kind::Change, Class::Lists, Tenant::UNLIMITED)
-            .expect_err("there is no more for lists");
-        let message = why.refusal(Class::Lists).message;
-        assert!(message.contains("no more lists"), "{message}");
-        assert!(overload.admit_list(Tenant::UNLIMITED).is_ok(), "admitted ones may continue");
-        let keys = fill(Class::Keys);
-        assert_eq!(keys.len(), 90 - 50);
-        assert!(
-            overload.admit_list(Tenant::UNLIMITED).is_err(),
-            "a key that turns out to be a list"
-        );
-        assert_eq!(fill(Class::Locks).len(), 100 - 90);
-        let renewal = overload
-            .enter(Kind::Change, Class::Sessions, Tenant::UNLIMITED)
-            .expect("it needs no slot");
-        assert!(renewal.is_none());
-        drop(keys);
-        assert_eq!((fill(Class::Lists).len(), fill(Class::Keys).len()), (0, 40));
-        assert_eq!(refused(&metrics, Class::Lists, "limit"), "4");
-        assert_eq!(refused(&metrics, Class::Lists, "shed"), "0");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_limit_follows_the_latency_within_its_bounds() {
-        let overload = Overload::new(4_096, Metrics::new());
-        let end_all = async |count, windows, latency| {
-            for _ in 0..windows {
-                let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
-                let slots: Vec<_> = std::iter::from_fn(slot).take(count).collect();
-                advance(100 * MS).await;
-                slots.into_iter().for_each(|slot| slot.permit.unwrap().end(Some(latency)));
-            }
-        };
-        let limit = || overload.limit.limit();
-        assert_eq!(limit(), 4_096, "at the start");
-        end_all(LIMIT_MIN - 1, 30, 300 * MS).await;
-        assert_eq!(limit(), 4_096, "slow, but few");
-        end_all(1_000, 5, 300 * MS).await;
-        assert!(limit() < 2_000, "too many, though less than half of it is in use");
-        end_all(4_096, 15, 300 * MS).await;
-        assert_eq!(limit(), LIMIT_MIN, "too slow for it");
-        end_all(4_096, 80, 200 * MS).await;
-        assert_eq!(limit(), 4_096, "soon enough again");
-        let few = Overload::new(3, Metrics::new());
-        assert_eq!(few.limit.limit(), 3, "never more than the fixed limit");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_callers_give_up_late_lowers_the_limit_and_what_they_give_up_soon_does_not() {
-        let overload = Overload::new(4_096, Metrics::new());
-        let give_up_after = async |span: Duration| {
-            for _ in 0..5 {
-                let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
-                let slots: Vec<_> = std::iter::from_fn(slot).collect();
-                advance(span).await;
+    async fn the_limit_follows_the_part_of_their_time_that_calls_take() {
+        let overload = Overload::new(4_096, &Metrics::new());
+        let limit_after = async |count, windows, latency: u32, timeout: u32| {
+            for _ in 0..2 * windows {
+                let slots = fill(&overload, demand(Class::Keys, timeout * MS), count);
+                advance(latency * MS).await;
                 drop(slots);
             }
-            overload.limit.limit()
+            overload.calls.max()
         };
-        assert_eq!(give_up_after(LATENCY_MAX - MS).await, 4_096);
-        assert!(give_up_after(LATENCY_MAX + MS).await < 3_000);
+        assert_eq!(limit_after(LIMIT_MIN - 1, 30, 300, 1_000).await, 4_096, "slow, but few");
+        assert_eq!(limit_after(4_096, 30, 3_000, 60_000).await, 4_096, "slow, but patient");
+        assert!(limit_after(1_000, 3, 300, 1_000).await < 2_000, "less than half is in use");
+        assert_eq!(limit_after(4_096, 15, 300, 1_000).await, LIMIT_MIN, "too slow");
+        assert_eq!(limit_after(4_096, 80, 200, 1_000).await, 4_096, "soon enough again");
     }
 
     /// The limit after ten windows of 3,000 calls with a deadline of `allowed` ms. The first 100 of
     /// each take `first` ms, and the others `rest` ms.
     async fn limit_after(first: u32, rest: u32, allowed: u32) -> usize {
-        let overload = Overload::new(4_096, Metrics::new());
-        let leave = |slot| overload.leave(slot, Kind::Change, false, Some(allowed * MS));
+        let overload = Overload::new(4_096, &Metrics::new());
         for _ in 0..10 {
-            let slot = || overload.enter(Kind::Change, Class::Locks, Tenant::UNLIMITED).ok()?;
-            let mut slots: Vec<_> = (0..3_000).filter_map(|_| slot()).collect();
+            let mut slots = fill(&overload, demand(Class::Keys, allowed * MS), 3_000);
             advance(first * MS).await;
-            slots.drain(..100).for_each(leave);
+            slots.drain(..100);
             advance((rest - first) * MS).await;
-            slots.into_iter().for_each(leave);
+            drop(slots);
             advance(100 * MS).await;
         }
-        overload.limit.limit()
+        overload.calls.max()
     }
 
     #[tokio::test(start_paused = true)]
@@ -452,52 +337,14 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_few_calls_that_are_given_up_late_are_no_overload() {
-        let overload = Overload::new(4_096, Metrics::new());
-        for _ in 0..10 {
-            let slot = || {
-                overload
-                    .enter(Kind::Change, Class::Locks, Tenant::UNLIMITED)
-                    .expect("there is room")
-            };
-            let slow = slot();
-            advance(300 * MS).await;
-            let quick: Vec<_> = (0..2_500).filter_map(|_| slot()).collect();
-            advance(5 * MS).await;
-            drop(slow);
-            quick.into_iter().for_each(|slot| overload.leave(slot, Kind::Change, false, None));
-        }
-        assert_eq!(overload.limit.limit(), 4_096);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn streams_and_waiting_calls_take_no_slot() {
-        let overload = Overload::new(1, Metrics::new());
-        for kind in [Kind::Stream, Kind::Wait] {
-            assert!(
-                overload
-                    .enter(kind, Class::Keys, Tenant::UNLIMITED)
-                    .expect("it is admitted")
-                    .is_none(),
-                "{kind:?}"
-            );
-        }
-        stand(&overload, 30).await;
-        assert!(overload.enter(Kind::Stream, Class::Keys, Tenant::UNLIMITED).is_err());
-    }
-
     #[tokio::test]
-    async fn the_tenant_above_its_share_is_rejected_and_not_the_next_to_ask() {
-        let overload = Overload::new(320, Metrics::new());
+    async fn a_tenant_that_fills_the_limit_leaves_the_others_their_shares() {
+        let overload = Overload::new(320, &Metrics::new());
         let [shop, bank] = [1, 2].map(|number| Tenant::namespace(number, 2));
-        let fill = |tenant| {
-            let enter = || overload.enter(Kind::Change, Class::Locks, tenant).ok().flatten();
-            Vec::from_iter(core::iter::from_fn(enter))
-        };
-        let greedy = fill(shop);
-        assert!(overload.admit_list(shop).is_err() && overload.admit_list(bank).is_ok());
-        let (of_bank, of_administrators) = (fill(bank), fill(Tenant::UNLIMITED));
-        assert_eq!([greedy.len(), of_bank.len(), of_administrators.len()], [320, 80, 20]);
+        let of = |tenant| fill(&overload, Demand { tenant, ..demand(Class::Keys, MS) }, usize::MAX);
+        let greedy = of(shop);
+        assert!(!overload.has_space_for_list(shop) && overload.has_space_for_list(bank));
+        let (of_bank, of_administrators) = (of(bank), of(Tenant::UNLIMITED));
+        assert_eq!([greedy.len(), of_bank.len(), of_administrators.len()], [170, 103, 47]);
     }
 }

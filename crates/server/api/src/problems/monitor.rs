@@ -9,7 +9,7 @@ use super::{
     cluster::{has_alarm, node_problem, rounded},
     window::Window,
 };
-use quorate_metrics::{Reading, SLOW_SYNC};
+use quorate_metrics::{Limit, Reading, SLOW_SYNC};
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Problem, ProblemCode as Code};
 use quorate_replica::MonitorReport;
 use quorate_types::{Duration, Instant, LogTime};
@@ -73,7 +73,8 @@ pub(crate) struct Monitor {
     options: MonitorOptions,
     syncs: Window,
     slow_syncs: Window,
-    overload_refusals: Window,
+    /// For each of [`Limit::ALL`].
+    overload_refusals: [Window; Limit::ALL.len()],
     internal_errors: Window,
     free_space: Window,
     scrubs: Window,
@@ -92,7 +93,7 @@ impl Monitor {
             options,
             syncs: Window::new(SYNC_WINDOW),
             slow_syncs: Window::new(SYNC_WINDOW),
-            overload_refusals: Window::new(CALL_WINDOW),
+            overload_refusals: Limit::ALL.map(|_| Window::new(CALL_WINDOW)),
             internal_errors: Window::new(CALL_WINDOW),
             free_space: Window::new(SPACE_WINDOW),
             scrubs: Window::new(options.scrub_interval.saturating_mul(SCRUB_INTERVALS_MAX)),
@@ -135,10 +136,19 @@ impl Monitor {
     }
 
     fn overloaded(&mut self, seen: &Observation<'_>) -> Option<Problem> {
-        let count =
-            self.overload_refusals.record(seen.now, seen.metrics.overload_refusals).increase();
-        (count > 0).then(|| {
-            let text = format!("rejects calls because of overload: {count} in the last minute");
+        let mut reached = Vec::new();
+        for (limit, window) in Limit::ALL.into_iter().zip(&mut self.overload_refusals) {
+            let total = seen.metrics.overload_refusals[limit as usize];
+            if let count @ 1.. = window.record(seen.now, total).increase() {
+                reached.push(format!(
+                    "{count} at its limit of {} ({})",
+                    limit.unit(),
+                    limit.flag()
+                ));
+            }
+        }
+        (!reached.is_empty()).then(|| {
+            let text = format!("has refused calls in the last minute: {}", reached.join(", "));
             node_problem(seen.own, Code::Overloaded, &text)
         })
     }

@@ -17,7 +17,6 @@ use crate::{
     admission::Memory,
     call::Call,
     change::{Change, response_to, result_lost},
-    limits::turns::Turn,
     node::{Api, invalid},
     read::Read,
 };
@@ -119,6 +118,7 @@ impl Ranges for TxnRequest {
         }
         api.outlast_outage().await?;
         validate(&self.clone().into_command())?;
+        api.check_operations(self)?;
         call.admit_list()?;
         if api.may_be_lost(self, call) {
             boxed(api.check_history(self, call)).await?;
@@ -210,8 +210,13 @@ impl Api {
         let request = Arc::new(request);
         let shared = Arc::clone(&request);
         let read = move |view: &View| read_small(&*shared, view, size);
-        if let Some(response) = self.scan_as(&call, &*request, read).await? {
-            return Ok(RangesResponse::Whole(response));
+        let mut memory = None;
+        while let Some((response, bytes)) = self.scan_as(&call, &*request, read.clone()).await? {
+            if memory.is_some() || !call.lacks_memory_for(bytes) {
+                return Ok(RangesResponse::Whole(response));
+            }
+            drop(response);
+            memory = Some(boxed(call.wait_for_memory(bytes)).await?);
         }
         self.read_in_parts(request, call, size).map(RangesResponse::Parts)
     }
@@ -252,7 +257,7 @@ impl Api {
         mut call: Call,
         size: EncodedSize,
     ) -> Result<Parts<R::Response>, Refusal> {
-        call.permit = Some(call.quotas.wait_to_read(call.connection.as_ref(), call.tenant)?);
+        call.permit = Some(call.waiting_permit()?);
         let mut held = None;
         Memory::of(&call).hold_gathered(&mut held, request.memory())?;
         // Like a small read, it completes in an outage and in the first stage of a drain.
@@ -278,8 +283,9 @@ impl Api {
         call: &'a Call,
         size: EncodedSize,
     ) -> Result<(R::Response, Pages<'a>), Refusal> {
-        let _turn = call.quotas.turns.wait(call.connection.as_ref(), call.tenant).await;
-        let life = call.quotas.view_timeout;
+        let turns = call.budgets.views.of(call.connection.as_ref()).for_tenant(call.tenant);
+        let _turn = turns.acquire(1).await;
+        let life = call.budgets.view_timeout;
         let attempt = || async {
             let view = request.take_view().unwrap_or_else(|| self.node.view());
             let view = self.authorized_view(view, call, &**request)?;
@@ -317,12 +323,12 @@ impl Api {
     }
 }
 
-/// The response with its keys; `None` if it is not small.
+/// The response with its keys, and their bytes; `None` if it is not small.
 fn read_small<R: Ranges>(
     request: &R,
     view: &View,
     size: EncodedSize,
-) -> Result<Option<R::Response>, Refusal> {
+) -> Result<Option<(R::Response, usize)>, Refusal> {
     let mut used = 0;
     let mut is_large = false;
     let response = request.respond(view, &mut |range, writes| {
@@ -338,7 +344,11 @@ fn read_small<R: Ranges>(
         }
         Ok(RangeResponse { kvs, ..listing.summary })
     });
-    if is_large { Ok(None) } else { response.map(Some).map_err(to_refusal) }
+    if is_large {
+        Ok(None)
+    } else {
+        response.map(|response| Some((response, used))).map_err(to_refusal)
+    }
 }
 
 /// The response without its keys, and its ranges. `hold` reserves the memory of them all.
@@ -372,7 +382,7 @@ pub(crate) struct Pages<'a> {
     listings: Vec<Arc<Listing>>,
     /// The memory of the listings.
     _held: Option<Permit>,
-    _turn: Turn<'a>,
+    _turn: Permit,
 }
 
 impl Pages<'_> {

@@ -127,7 +127,7 @@ impl Api {
         end: Instant,
         check: impl Fn(View) -> Result<Option<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
-        let _permit = call.quotas.wait_to_read(call.connection.as_ref(), call.tenant)?;
+        let _permit = call.waiting_permit()?;
         release_slot();
         let began = Instant::now();
         let mut feed = self.node.feed().subscribe();

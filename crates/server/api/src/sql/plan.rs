@@ -298,7 +298,7 @@ impl Planner<'_> {
         let pinned = if query.is_continuous() {
             None
         } else {
-            PinnedRows::new(self.view, query.views(), self.call.quotas.view_timeout)?
+            PinnedRows::new(self.view, query.views(), self.call.budgets.view_timeout)?
         };
         let mut inspector =
             Inspector::new(query, |name| self.inferred.iter().any(|source| source == name));

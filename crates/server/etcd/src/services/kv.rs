@@ -104,7 +104,8 @@ impl Kv for Translator {
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let (call, request) = parts(request);
         let size_check = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
-        let request = convert::txn(request)?;
+        let operations_max = self.api.operations_max(&call).await.map_err(refused)?;
+        let request = convert::txn(request, operations_max)?;
         size_check?;
         let done = if only_reads(&request) {
             Box::pin(self.api.read_ranges(request, call, encoded_size)).await

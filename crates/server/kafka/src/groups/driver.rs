@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
@@ -21,7 +21,7 @@ use tokio::{
 use super::coordinator::{Coordinator, GroupResponse, Input};
 use crate::errors::Code;
 use quorate_api::{Api, Call, RETRY_TIMEOUT, Refusal};
-use quorate_net::{Shares, Tenant};
+use quorate_net::{Budget, Permit, Resource};
 use quorate_proto::{command::v1::Reason, kafka::v1::Group};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, lock};
@@ -50,9 +50,8 @@ pub(crate) struct Groups {
 struct GroupsShared {
     api: Arc<Api>,
     table: Mutex<Table>,
-    /// The memory of all groups, and of each tenant's.
-    bytes: AtomicUsize,
-    shares: Shares,
+    /// The memory of all groups, in bytes.
+    memory: Arc<Budget>,
 }
 
 #[derive(Default)]
@@ -73,10 +72,9 @@ struct Entry {
 impl Groups {
     pub(crate) fn new(api: Arc<Api>) -> Self {
         let shared = Arc::new(GroupsShared {
+            memory: Budget::new(Resource::State, api.kafka().group_bytes_max()),
             api,
             table: Mutex::default(),
-            bytes: AtomicUsize::new(0),
-            shares: Shares::default(),
         });
         Self { resuming: tokio::spawn(resume(Arc::clone(&shared))), shared }
     }
@@ -162,8 +160,7 @@ impl Table {
                 requests,
                 waiting: BTreeMap::new(),
                 is_rebalancing: Arc::clone(&is_rebalancing),
-                tenant: Tenant::UNLIMITED,
-                bytes: 0,
+                memory: None,
             };
             tokio::spawn(task.run());
             self.tasks.insert(name.to_owned(), Entry { queue, is_rebalancing });
@@ -201,16 +198,15 @@ struct GroupTask {
     /// The requests that the coordinator has not answered yet, by ticket.
     waiting: BTreeMap<u64, Reply>,
     is_rebalancing: Arc<AtomicBool>,
-    tenant: Tenant,
-    /// Its part of [`GroupsShared::shares`], in bytes.
-    bytes: usize,
+    /// Its part of [`GroupsShared::memory`].
+    memory: Option<Permit>,
 }
 
 impl GroupTask {
     async fn run(mut self) {
         let ended = self.coordinate().await;
         self.requests.close();
-        self.resize(0);
+        self.memory = None;
         let mut table = lock(&self.shared.table);
         if table.tasks.get(&self.name).is_some_and(|task| task.queue.is_closed()) {
             table.tasks.remove(&self.name);
@@ -296,22 +292,11 @@ impl GroupTask {
     }
 
     fn account(&mut self, coordinator: &mut Coordinator) {
+        let GroupsShared { api, memory, .. } = &*self.shared;
+        let tenant = api.tenants().of_name(&self.name);
         // With this minimum, a namespace's share of the bytes also bounds its number of groups.
-        let free = self.resize(coordinator.bytes().max(GROUP_BYTES_MIN));
-        coordinator.limit_growth(free);
-    }
-
-    /// Returns by how many bytes the group may grow.
-    fn resize(&mut self, bytes: usize) -> usize {
-        let GroupsShared { api, bytes: all, shares, .. } = &*self.shared;
-        let before = core::mem::replace(&mut self.bytes, bytes);
-        shares.release(self.tenant, before);
-        all.fetch_sub(before, Relaxed);
-        self.tenant = api.tenants().of_name(&self.name);
-        shares.add(self.tenant, bytes);
-        let total = all.fetch_add(bytes, Relaxed) + bytes;
-        let bytes_max = api.kafka().group_bytes_max();
-        let limit = shares.limit(self.tenant, total, bytes_max);
-        limit.saturating_sub(shares.held(self.tenant)).min(bytes_max.saturating_sub(total))
+        let bytes = coordinator.bytes().max(GROUP_BYTES_MIN);
+        memory.of(None).for_tenant(tenant).hold(&mut self.memory, bytes);
+        coordinator.limit_growth(memory.available_to(tenant));
     }
 }

@@ -7,10 +7,7 @@ use tokio::time::{advance, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::{
-    shape::PREFIX_BYTES,
-    tests::{HEALTH_WATCH, KEEP_ALIVE, PROTOCOL, PUT, RANGE, REFLECTION, WATCH},
-};
+use crate::tests::{HEALTH_WATCH, KEEP_ALIVE, PROTOCOL, PUT, RANGE, REFLECTION, WATCH};
 use quorate_api::{Admission, Arrival, Drain, Limits, Principal};
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
@@ -82,27 +79,29 @@ fn message(sent: usize, size: usize) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn a_request_is_counted_as_far_as_it_has_arrived_until_it_is_answered() {
+async fn a_request_waits_until_all_of_it_fits_and_counts_until_it_is_answered() {
     let node = Node::new();
     let read = async |sent, size| {
         let (request, held) = node.buffers(PUT).count_request(message(sent, size));
         let mut body = request.into_body();
         (body.receive().await, body, held)
     };
-    let announced = read(0, 200_000).await;
+    let _announced = read(0, 100_000).await;
     assert_eq!(node.buffered(), 0);
-    let (cut, stream, _) = read(100_000, 200_000).await;
-    assert_eq!(cut.expect_err("half is missing").code(), Code::Internal);
+    let (cut, stream, _) = read(5_000, 100_000).await;
+    assert_eq!(cut.expect_err("most is missing").code(), Code::Internal);
     assert_eq!(node.buffered(), PREFIX_BYTES + 100_000);
     let (whole, _, handler) = read(100_000, 100_000).await;
     whole.expect("there is memory");
-    assert_eq!(node.buffered(), 2 * (PREFIX_BYTES + 100_000));
-    let refused = read(100_000, 100_000).await.0.expect_err("more than a quarter");
-    assert_eq!(
-        (refused.code(), reason(&refused)),
-        (Code::ResourceExhausted, Some(Reason::Overloaded))
+    let mut third = core::pin::pin!(read(100_000, 100_000));
+    assert!(
+        futures_util::FutureExt::now_or_never(&mut third).is_none(),
+        "the connection has an eighth"
     );
-    drop((announced, stream, handler));
+    assert_eq!(node.buffered(), 3 * (PREFIX_BYTES + 100_000));
+    drop(handler);
+    third.await.0.expect("it has waited");
+    drop(stream);
     assert_eq!(node.buffered(), 0);
 }
 

@@ -55,6 +55,7 @@ impl Handler for Unread {
 struct Node {
     address: std::net::SocketAddr,
     admission: Admission,
+    metrics: Metrics,
     bodies: Unread,
     _serves: quorate_health::Reporter,
     _stop: DropGuard,
@@ -63,14 +64,14 @@ struct Node {
 impl Node {
     async fn start(is_enforced: bool) -> Self {
         let calls = Limits { buffer_bytes_max: 16 * MIB, ..Limits::default() };
-        let admission =
-            Admission::new(&calls, Drain::default(), Default::default(), &Metrics::new());
+        let metrics = Metrics::new();
+        let admission = Admission::new(&calls, Drain::default(), Default::default(), &metrics);
         admission.connection_memory().set_enforced(is_enforced);
         let limits = ConnectionLimits {
             connections_max: 100,
             peer_connections_max: 0,
             unauthenticated_bytes_max: 4 * MIB,
-            streams_per_connection_max: 100,
+            streams_per_connection_max: 200,
             header_bytes_max: 64 << 10,
             handshake_timeout: LIMIT,
             keepalive_interval: LIMIT,
@@ -100,7 +101,7 @@ impl Node {
             admission: admission.clone(),
         };
         Listener::new(incoming, options).serve(bodies.clone());
-        Self { address, admission, bodies, _serves: serves, _stop: stop.drop_guard() }
+        Self { address, admission, metrics, bodies, _serves: serves, _stop: stop.drop_guard() }
     }
 
     async fn connect(&self) -> SendRequest<Bytes> {
@@ -162,16 +163,20 @@ async fn a_request_counts_until_its_handler_reads_it_and_arrives_in_order() {
 }
 
 #[tokio::test]
-async fn unread_requests_above_the_share_of_their_connection_fail_with_a_reason() {
+async fn unread_requests_block_no_other_call_and_fail_with_a_reason_beyond_their_budget() {
     let node = Node::start(false).await;
-    let mut frames = Vec::new();
-    for (stream, bytes) in [(1, 3 * MIB / 2), (3, 3 * MIB / 2), (5, 3 * MIB / 2), (7, 5_000)] {
-        frames.push(frame(1, 4, stream, b"\x83\x86\x85"));
-        frames.extend(vec![0; bytes].chunks(16 << 10).map(|data| frame(0, 0, stream, data)));
+    let (requests, mut calls) = (node.connect().await, Vec::new());
+    let window = STREAM_WINDOW_BYTES as usize;
+    // Together they are as large as the budget, and as the connection's first window.
+    for _ in 0..=16 * MIB / window {
+        node.buffers(|bytes| bytes == calls.len() * window).await;
+        let (answer, mut body) = open(&requests).await;
+        body.send_data(vec![0; window].into(), false).unwrap();
+        calls.push((answer, body));
     }
-    let _tcp = node.send_raw(&frames).await;
-    node.buffers(|bytes| bytes == 3 * MIB + 5_000).await;
-    let refused = lock(&node.bodies.0).remove(2);
+    let refusals = r#"reason="bytes"} 1"#;
+    node.buffers(|_| node.metrics.encode().contains(refusals)).await;
+    let refused = lock(&node.bodies.0).pop().unwrap();
     let status = timeout(LIMIT, refused.collect()).await.expect("it has ended").unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
 }
@@ -231,28 +236,25 @@ async fn the_response_to_head_has_no_body() {
 }
 
 #[test]
-fn strangers_have_few_reflection_calls_and_others_also_half_of_the_buffers() {
+fn strangers_have_few_reflection_calls_and_one_of_others_counts_as_many_streams() {
     use crate::{rows::exempt_stream, tests};
     use quorate_api::{Arrival, Kind, Operation, Permission::Public, Principal};
 
     static REFLECTION: Operation = exempt_stream(tests::REFLECTION, Kind::Exempt, Public);
     static HEALTH: Operation = exempt_stream(tests::HEALTH_WATCH, Kind::HealthWatch, Public);
-    let admission =
-        Admission::new(&Limits::default(), Drain::default(), Default::default(), &Metrics::new());
+    let limits = Limits { streams_max: 2_000, ..Limits::default() };
+    let admission = Admission::new(&limits, Drain::default(), Default::default(), &Metrics::new());
     let admit = |operation| {
         let (principal, connection) = (Principal::Anonymous, Some(Caller::default()));
         admission.admit(Arrival { operation, principal, connection, timeout: None }).ok()
     };
     let mut open = Vec::new();
-    for (is_enforced, expected) in [(true, 64), (false, 2 * 64 + (128 << 10) / 320)] {
+    for (is_enforced, expected) in [(true, 64), (false, 64 + 2_000 / 20)] {
         admission.connection_memory().set_enforced(is_enforced);
         open.extend((0..1_000).filter_map(|_| admit(&REFLECTION)));
         assert_eq!(open.len(), expected);
         assert!(admit(&HEALTH).is_some());
     }
-    assert_eq!(admission.connection_memory().buffered_bytes() >> 20, 127);
-    drop(open);
-    assert_eq!(admission.connection_memory().buffered_bytes(), 0);
 }
 
 #[tokio::test]
@@ -264,11 +266,13 @@ async fn a_stranger_has_few_calls_and_few_bytes() {
     }
     let refused = timeout(LIMIT, open(&requests).await.0).await.expect("it is not served");
     assert_eq!(refused.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
-    let mut frames = vec![frame(1, 4, 1, b"\x83\x86\x85"), frame(1, 4, 3, b"\x83\x86\x85")];
-    frames.extend(vec![frame(0, 0, 1, &[0; 16 << 10]); 64]);
-    frames.push(frame(0, 1, 3, b"last"));
+    let mut frames = Vec::from([1, 3, 5, 7].map(|call| frame(1, 4, call, b"\x83\x86\x85")));
+    for call in [1, 3, 5] {
+        frames.extend(vec![frame(0, 0, call, &[0; 16 << 10]); 8]);
+    }
+    frames.push(frame(0, 1, 7, b"last"));
     let _tcp = node.send_raw(&frames).await;
-    node.buffers(|_| lock(&node.bodies.0).len() == 66).await;
+    node.buffers(|_| lock(&node.bodies.0).len() == 68).await;
     let [last, large] = [(); 2].map(|()| lock(&node.bodies.0).pop().unwrap().collect());
     timeout(LIMIT, last).await.expect("the connection is still read").unwrap();
     let status = timeout(LIMIT, large).await.expect("it has ended").unwrap_err();

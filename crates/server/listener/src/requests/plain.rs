@@ -53,9 +53,9 @@ impl Requests {
         let (head, body) = request.into_parts();
         let answer = async move {
             let (admitted, mut ticket) = admitted?;
-            let mut call = api.authenticate(admitted).await?;
+            let call = api.authenticate(admitted).await?;
             let memory = Memory::of(&call);
-            let (body, held) = ticket.receive(&mut call, read(body, &memory)).await??;
+            let (body, held) = ticket.receive(&call, read(body, &memory)).await??;
             let served = serve(api, call, Request::from_parts(head, body));
             let is_rejection = |result: &Result<Response<Bytes>, Refusal>| {
                 matches!(code_of(result), Code::Unavailable | Code::ResourceExhausted)
@@ -87,6 +87,7 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
+    let announced = body.size_hint().exact().map(|size| size as usize);
     let mut whole = Vec::new();
     let mut held = None;
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
@@ -100,6 +101,9 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
             return Err(too_large(bytes_max));
         }
         if bytes > Memory::UNCOUNTED_MAX {
+            if let (None, Some(size)) = (&held, announced) {
+                held = memory.reserve_request(bytes, size).await?;
+            }
             memory.hold_request(&mut held, bytes)?;
         }
         whole.extend_from_slice(&data);

@@ -12,7 +12,7 @@ use tonic::{Code, codegen::BoxFuture};
 
 use super::*;
 use crate::tests::{ACQUIRE, CHECK, KEEP_ALIVE, PROTOCOL, PUT, RANGE, RENEW, WATCH};
-use quorate_api::{Call, Drain, Limits, OverloadControl};
+use quorate_api::{Call, Drain, Limits};
 use quorate_proto::{command::v1::Reason, status::reason};
 
 type Request = http::Request<Body>;
@@ -161,14 +161,7 @@ async fn a_handler_that_keeps_its_deadline_has_the_last_word() {
 
 #[tokio::test]
 async fn what_is_too_much_is_refused_by_kind() {
-    for control in [OverloadControl::Adaptive, OverloadControl::Fixed] {
-        refuse_by_kind(control).await;
-    }
-}
-
-async fn refuse_by_kind(overload_control: OverloadControl) {
-    let limits = Limits { calls_max: 2, waits_max: 1, streams_max: 1, ..Limits::default() };
-    let limits = Limits { overload_control, ..limits };
+    let limits = Limits { calls_max: 2, streams_max: 1, ..Limits::default() };
     let running = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&running);
     let node = Node::new(limits, move |request| {
@@ -194,19 +187,17 @@ async fn refuse_by_kind(overload_control: OverloadControl) {
     }
     let keep_alive = call(&server, KEEP_ALIVE, "20m").await;
     assert_eq!(keep_alive.0, Code::DeadlineExceeded, "watches take no place of a session");
-    if overload_control == OverloadControl::Adaptive {
-        let renewal = call(&server, RENEW, "20m").await;
-        assert_eq!(renewal.0, Code::DeadlineExceeded, "nor do changes take one of a held lock");
-    }
+    let renewal = call(&server, RENEW, "20m").await;
+    assert_eq!(renewal.0, Code::DeadlineExceeded, "nor do changes take one of a held lock");
     let acquire = call(&server, ACQUIRE, "20m").await;
-    assert_eq!(acquire.0, Code::DeadlineExceeded, "waiting has places of its own");
+    assert_eq!(acquire.0, Code::DeadlineExceeded, "only its request says whether it waits");
     assert_eq!(call(&server, CHECK, "20m").await.0, Code::DeadlineExceeded, "health is let in");
 }
 
 #[tokio::test]
 async fn a_call_holds_one_slot_from_its_arrival_until_it_is_dropped() {
-    let node = Node::new(Limits { calls_max: 2, ..Limits::default() }, hang);
-    // An admitted call hangs, and is dropped after its first poll.
+    let node = Node::new(Limits { calls_max: 2, streams_max: 0, ..Limits::default() }, hang);
+    // No call can wait. An admitted call hangs, and is dropped after its first poll.
     let refusal = || {
         let response = futures_util::FutureExt::now_or_never(node.call(PUT))?;
         reason(&Status::from_header_map(response.headers()).unwrap())
@@ -225,7 +216,7 @@ async fn a_call_holds_one_slot_from_its_arrival_until_it_is_dropped() {
 
 #[tokio::test]
 async fn a_place_is_free_again_after_the_answer_or_the_streams_end() {
-    let limits = Limits { calls_max: 1, waits_max: 1, streams_max: 1, ..Limits::default() };
+    let limits = Limits { calls_max: 1, streams_max: 1, ..Limits::default() };
     let open: Arc<std::sync::Mutex<Vec<Call>>> = Arc::default();
     let kept = Arc::clone(&open);
     let node = Node::new(limits, move |mut request: Request| {

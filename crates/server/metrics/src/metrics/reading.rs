@@ -4,6 +4,7 @@ use quorate_raft::CampaignReason;
 use quorate_types::Duration;
 
 use super::{Metrics, reason_label};
+use crate::Limit;
 
 /// A longer sync is slow. It is a bound of the histograms.
 pub const SLOW_SYNC: Duration = Duration::from_millis(500);
@@ -15,8 +16,8 @@ pub struct Reading {
     pub syncs: u64,
     /// Counts those that took longer than [`SLOW_SYNC`].
     pub slow_syncs: u64,
-    /// Counts the calls that were rejected because of overload.
-    pub overload_refusals: u64,
+    /// Counts the calls that were rejected at each of [`Limit::ALL`].
+    pub overload_refusals: [u64; Limit::ALL.len()],
     /// Counts the calls that ended with `INTERNAL` or `DATA_LOSS`.
     pub internal_errors: u64,
     /// Counts the scrubs that have compared this node's state.

@@ -22,7 +22,7 @@ use crate::{
     to_refusal,
 };
 use quorate_metrics::{Metrics, Reader};
-use quorate_net::{FairSemaphore, Permit, Share, Tenant};
+use quorate_net::{Budget, Permit, Resource, Share, Tenant};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -30,7 +30,7 @@ use quorate_proto::{
 use quorate_state_machine::Error;
 
 /// The most readers of history in this process at the same time. Each uses a thread.
-static CATCH_UP_PERMITS: LazyLock<Arc<FairSemaphore>> = LazyLock::new(|| FairSemaphore::new(16));
+static CATCH_UP_PERMITS: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(Resource::Work, 16));
 
 tokio::task_local! {
     /// The tenant whose stream or query the task serves.

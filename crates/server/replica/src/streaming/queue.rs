@@ -112,11 +112,11 @@ mod tests {
     };
 
     use super::*;
-    use quorate_net::{Caller, Quota, Resource};
+    use quorate_net::{Budget, Caller, Resource};
 
     #[tokio::test(start_paused = true)]
     async fn stalled_readers_hold_a_bounded_part_of_the_state() {
-        let quota = Quota::new(Resource::Queued, 16 * READ_BYTES);
+        let quota = Budget::new(Resource::Queued, 16 * READ_BYTES);
         let caller = Caller::default();
         let stream = || Queue::<u64>::new(2, Some(quota.of(Some(&caller))));
         let (streams, mut readers): (Vec<_>, Vec<_>) = (0..4).map(|_| stream()).unzip();

@@ -266,7 +266,7 @@ async fn expired(deadline: Option<Instant>) {
 /// Counts a stream that has waited too long for memory, and returns the refusal that ends it.
 #[must_use]
 pub fn starved(metrics: &Metrics) -> Refusal {
-    metrics.record_overload_refused("keys", "memory");
+    metrics.record_overload_refused("keys", quorate_metrics::Limit::Buffers);
     let message = "the stream has waited too long for memory (--buffer-memory) of this node or this \
                    connection: resume after the last delivered position, also on another node";
     refusal(Reason::Overloaded, message).with("resource", "bytes").with("stream", "ended")

@@ -15,7 +15,7 @@ use tokio::{
 use super::targets::ProbeTargets;
 use quorate_api::Tenants;
 use quorate_health::{Check as _, Outcome, State, Thresholds, Tracker, Verdict};
-use quorate_net::FairSemaphore;
+use quorate_net::{Budget, Resource};
 use quorate_proto::{
     command::v1::{ReportProbe, command::Op},
     discovery::v1::{Health, Instance, Probe},
@@ -90,7 +90,7 @@ pub(super) struct Probes {
     node: Handle,
     targets: ProbeTargets,
     tenants: Tenants,
-    in_flight: Arc<FairSemaphore>,
+    in_flight: Arc<Budget>,
     services: WeakMap<String, Semaphore>,
 }
 
@@ -100,7 +100,7 @@ impl Probes {
             tenants: Tenants::new(node.clone()),
             node,
             targets,
-            in_flight: FairSemaphore::new(IN_FLIGHT_MAX),
+            in_flight: Budget::new(Resource::Work, IN_FLIGHT_MAX),
             services: WeakMap::default(),
         })
     }

@@ -11,6 +11,9 @@ const RESERVED_DESCRIPTORS: usize = 256;
 /// The fewest descriptors for the listeners of clients and peers with which a node starts.
 const LISTENERS_MIN: usize = 192;
 
+/// A node warns if the descriptors suffice for fewer connections of clients.
+const CLIENTS_WARNED_BELOW: usize = 4_096;
+
 /// The limit of open files that macOS always grants; it starts processes with 256.
 const MACOS_OPEN_MAX: u64 = 10_240;
 
@@ -25,6 +28,7 @@ pub(super) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
     let limits = &mut config.connections;
     let clients = limits.connections_max;
     let peers = limits.peer_connections_max;
+    let reserved = reserved + limits.surplus_max();
     let needed = reserved.saturating_add(clients).saturating_add(peers);
     let allowed = raise(needed);
     if allowed >= needed {
@@ -37,13 +41,19 @@ pub(super) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
     };
     limits.connections_max = clients;
     limits.peer_connections_max = peers;
-    tracing::warn!(
-        allowed,
-        needed,
-        connections_max = clients,
-        peer_connections_max = peers,
-        "the limit of open files is too low, so fewer connections are accepted"
-    );
+    let connections_max = clients;
+    let peer_connections_max = peers;
+    if clients < CLIENTS_WARNED_BELOW {
+        tracing::warn!(
+            allowed,
+            needed,
+            connections_max,
+            peer_connections_max,
+            "the limit of open files is too low, so fewer connections are accepted"
+        );
+    } else {
+        tracing::info!(allowed, connections_max, "the limit of open files bounds the connections");
+    }
     Ok(())
 }
 

@@ -20,17 +20,20 @@ const RESERVED_BYTES: u64 = 256 * MIB;
 /// What the largest request needs besides its message, in bytes: a batch of Kafka's is decompressed.
 const DECODED_BYTES_MAX: u64 = 12 * MIB;
 
+/// The measured memory of an idle connection and of an open stream, in bytes.
+const CONNECTION_BYTES: u64 = 24 << 10;
+const STREAM_BYTES: u64 = 20 << 10;
+
 /// The settings whose defaults a limit lowers, each with the bytes that one of its units takes. The
 /// last two are parts of `sql_memory`.
-pub(crate) const SIZED: [(&str, u64); 10] = [
+pub(crate) const SIZED: [(&str, u64); 9] = [
     ("index_memory", 1),
     ("buffer_memory", 1),
     ("sql_memory", 1),
     ("unauthenticated_memory", 1),
-    ("connections_max", 64 << 10),
-    ("streams_max", 16 << 10),
+    ("connections_max", CONNECTION_BYTES),
+    ("streams_max", STREAM_BYTES),
     ("calls_max", 16 << 10),
-    ("waits_max", 16 << 10),
     ("sql_query_memory", 0),
     ("sql_queries_max", 0),
 ];
@@ -58,10 +61,9 @@ impl Config {
             sql_memory: self.part(8, all.sql_memory).max(32 * MIB),
             sql_query_memory: self.part(16, all.sql_query_memory).max(16 * MIB),
             unauthenticated_memory: self.part(32, all.unauthenticated_memory).max(4 * MIB),
-            connections_max: count(512 << 10, all.connections_max),
-            streams_max: count(128 << 10, all.streams_max),
+            connections_max: count(128 << 10, all.connections_max),
+            streams_max: count(56 << 10, all.streams_max),
             calls_max: count(512 << 10, all.calls_max),
-            waits_max: count(256 << 10, all.waits_max),
             sql_queries_max: count(16 * MIB, all.sql_queries_max),
             ..all
         }
@@ -109,7 +111,6 @@ impl Config {
             self.connections_max as u64,
             self.streams_max as u64,
             self.calls_max as u64,
-            self.waits_max as u64,
             self.sql_query_memory,
             self.sql_queries_max as u64,
         ]
@@ -160,9 +161,9 @@ mod tests {
         assert_eq!(given("index_memory = '4GiB'").index_memory, 4 << 30);
         assert_eq!(given("index_memory = 0").resident_index_bytes(), 896 * MIB);
         for (toml, named) in [
-            ("index_memory = '768MiB'", &[][..]),
+            ("index_memory = '640MiB'", &[][..]),
             ("index_memory = 0", &["index_memory"]),
-            ("sql_memory = '1GiB'\nstreams_max = 40960", &["sql_memory", "streams_max"]),
+            ("sql_memory = '1GiB'\nstreams_max = 65536", &["sql_memory", "streams_max"]),
         ] {
             assert_eq!(given(toml).excessive_settings(), named, "{toml}");
         }

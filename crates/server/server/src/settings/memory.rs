@@ -18,7 +18,6 @@ pub(crate) fn start(config: &Config) {
             connections_max = config.connections_max,
             streams_max = config.streams_max,
             calls_max = config.calls_max,
-            waits_max = config.waits_max,
             sql_queries_max = config.sql_queries_max,
             "sized the budgets of memory"
         );

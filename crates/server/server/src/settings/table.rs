@@ -13,18 +13,12 @@ use super::{
     flag::{Choices, bytes, choice, duration, input, switch, value},
     units::{bytes_text, duration_text, list_text},
 };
-use quorate_api::OverloadControl;
 use quorate_types::Duration;
 
 /// The heading of the certificate flags in the help.
 const TLS: &str = "TLS options; files are reloaded when they change and on SIGHUP";
 
 const LOG_FORMATS: Choices = &[("text", "Plain text"), ("json", "One JSON object per line")];
-
-const OVERLOAD_CONTROLS: Choices = &[
-    ("adaptive", "A limit that follows the latency, and load shedding by request class"),
-    ("fixed", "Only the fixed limits"),
-];
 
 /// The log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -245,20 +239,14 @@ settings! {
     /// Keep the cluster's feature level at or below this, so that an upgrade can be undone; 0 is no
     /// limit.
     feature_level_max: u32 = "0", value("N");
-    /// Maximum number of concurrent reads and writes; more are rejected.
+    /// Maximum number of reads and writes in flight; more wait, unless their deadline is short.
     ///
-    /// At least 1.
+    /// At least 1. Renewals have as many again.
     calls_max: usize = "4096", value("N");
-    /// Overload control: adaptive or fixed.
-    overload_control: OverloadControl = "adaptive", choice("HOW", OVERLOAD_CONTROLS);
-    /// Maximum number of calls that wait for a lock.
+    /// Maximum number of open streams and waiting calls.
     ///
-    /// At least 1.
-    waits_max: usize = "16384", value("N");
-    /// Maximum number of open streams; session keep-alive streams have a limit of the same size.
-    ///
-    /// At least 1.
-    streams_max: usize = "40960", value("N");
+    /// At least 1. Renewals and health checks have an eighth more.
+    streams_max: usize = "131072", value("N");
     /// Memory for unanswered requests and unread responses; one connection gets at most a quarter.
     ///
     /// At least 64 MiB.
@@ -283,10 +271,10 @@ settings! {
     /// At least 1 MiB.
     #[serde(deserialize_with = "bytes_text")]
     sql_query_memory: u64 = "128MiB", bytes();
-    /// Maximum number of client connections; more are closed.
+    /// Maximum number of client connections; the calls of further ones are refused.
     ///
-    /// At least 1.
-    connections_max: usize = "4096", value("N");
+    /// At least 1. The limit of open files may lower it.
+    connections_max: usize = "32768", value("N");
     /// Memory for client connections that have not authenticated; the oldest make way.
     ///
     /// At least 4 MiB.

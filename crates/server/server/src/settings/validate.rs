@@ -325,11 +325,9 @@ impl Config {
     }
 
     fn limits(&self) -> Result<Limits, ConfigError> {
-        let Self { calls_max, waits_max, streams_max, message_bytes_max, overload_control, .. } =
-            *self;
+        let Self { calls_max, streams_max, message_bytes_max, .. } = *self;
         let limits = [
             ("--calls-max", calls_max),
-            ("--waits-max", waits_max),
             ("--streams-max", streams_max),
             ("--sql-queries-max", self.sql_queries_max),
         ];
@@ -352,13 +350,11 @@ impl Config {
         }
         Ok(Limits {
             calls_max,
-            waits_max,
             streams_max,
             message_bytes_max,
             buffer_bytes_max,
             cache_bytes_max: self.cache_bytes(Limits::default().cache_bytes_max as u64) as usize,
             view_timeout,
-            overload_control,
         })
     }
 

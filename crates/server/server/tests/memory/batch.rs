@@ -71,7 +71,7 @@ impl Node {
             let (response, body) =
                 sender.send_request(head.expect("it is well formed"), false).expect("it is open");
             let response = response.await.expect("it answers");
-            // The node may shed streams for a moment after the case before.
+            // The node may refuse streams for a moment after the case before.
             if !response.headers().contains_key("grpc-status") {
                 open.push((response, body));
             }

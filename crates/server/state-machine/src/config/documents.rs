@@ -43,8 +43,10 @@ use quorate_types::{KeyRange, SessionId, plant, planted_helper};
 const VERSIONS_MAX: u64 = 100;
 /// How many deleted names a namespace remembers.
 const DELETED_NAMES_MAX: usize = 1_000;
-/// The longest name of a document or author, in bytes.
+/// The longest name of a document, in bytes.
 const NAME_BYTES_MAX: usize = 256;
+/// The longest author of a version, in bytes.
+pub const AUTHOR_BYTES_MAX: usize = 256;
 /// The longest comment, in bytes.
 const COMMENT_BYTES_MAX: usize = 1_024;
 /// The largest content, in bytes.
@@ -310,7 +312,7 @@ pub fn check_document_name(name: &str) -> Result<(), Refusal> {
 
 fn check_labels(name: &str, author: &str, comment: &str) -> Result<(), Refusal> {
     check_document_name(name)?;
-    check_size("`author`", author.len(), NAME_BYTES_MAX)?;
+    check_size("`author`", author.len(), AUTHOR_BYTES_MAX)?;
     check_size("`comment`", comment.len(), COMMENT_BYTES_MAX)
 }
 

@@ -70,7 +70,10 @@ impl Budget {
     }
 
     /// The budget of a write of keys, whose deletions beyond `direct` are logical (decision 63).
-    pub(crate) const fn large(WriteLimits { keys, bytes }: WriteLimits, direct: Limits) -> Self {
+    pub(crate) const fn large(
+        WriteLimits { keys, bytes, .. }: WriteLimits,
+        direct: Limits,
+    ) -> Self {
         Self { direct: Some(direct), ..Self::new(Limits { keys, bytes, ..direct }) }
     }
 

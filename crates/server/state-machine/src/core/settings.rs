@@ -6,6 +6,7 @@ use quorate_proto::kv::v1::WriteLimits;
 use quorate_types::{Duration, LogIndex};
 
 const RETAINED_REVISIONS: u64 = 100_000;
+const RETAINED_KEY_BYTES: u64 = 1 << 30;
 const REMEMBERED_REQUESTS: u64 = 500_000;
 const KEPT_DECISIONS: u64 = 500_000;
 const DECISION_WINDOW: Duration = Duration::from_secs(3_600);
@@ -23,14 +24,17 @@ const NAMESPACE_USERS_GUARANTEED: usize = 500;
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
 /// The limits of a write of keys, until a command changes them.
-pub(crate) const WRITE_LIMITS: WriteLimits = WriteLimits { keys: 1 << 20, bytes: 256 << 20 };
+pub(crate) const WRITE_LIMITS: WriteLimits =
+    WriteLimits { keys: 1 << 20, bytes: 256 << 20, operations: 128 };
 
 /// The settings of the state machine.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
-    /// How many revisions of history automatic compaction keeps; 0 disables it. For keys, a
-    /// command can change that.
+    /// How many coordination revisions automatic compaction keeps; 0 disables it.
     pub retained_revisions: u64,
+    /// The size at which the history of keys is compacted, in bytes, until a command sets another
+    /// retention. With 0, `retained_revisions` applies to keys too.
+    pub retained_key_bytes: u64,
     /// How much work one entry may do.
     pub limits: Limits,
     /// The result of a write of keys is an outline above this size, in bytes.
@@ -67,6 +71,7 @@ impl Default for MachineConfig {
     fn default() -> Self {
         Self {
             retained_revisions: RETAINED_REVISIONS,
+            retained_key_bytes: RETAINED_KEY_BYTES,
             limits: LIMITS,
             outline_above: RESULT_BYTES_MAX,
             remembered_requests: REMEMBERED_REQUESTS,

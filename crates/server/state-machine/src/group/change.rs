@@ -136,6 +136,7 @@ impl Command for SeekRequest {
             open_count: 0,
             parked_count: 0,
             swept_count: 0,
+            waiting_count: 0,
             consumer_count: 0,
             overdraft_after: None,
             ..old

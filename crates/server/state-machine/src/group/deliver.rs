@@ -26,7 +26,7 @@ use quorate_types::{LogTime, plant};
 use super::{
     backlog::{BacklogScan, row_work},
     quota::{ENTRY_BYTES, entry_bytes},
-    rows::{EntryRow, Fetch, Group, List, State, not_found},
+    rows::{EntryRow, Fetch, Group, HELD_MAX, List, State, not_found},
     settings::NAME_BYTES_MAX,
 };
 
@@ -90,8 +90,14 @@ impl Command for FetchRequest {
         }
         let max = if self.max == 0 { FETCHED_DEFAULT } else { self.max as usize };
         let ready = group.row.first(buffer, List::Ready, max)?.len();
-        if ready < max {
-            group.admit_from_log(buffer, (max - ready).max(TAKEN_MIN))?;
+        if group.row.waiting_count < HELD_MAX {
+            if ready < max {
+                group.admit_from_log(buffer, (max - ready).max(TAKEN_MIN))?;
+            }
+        } else if ready == 0 {
+            // Each waiting event is a row. So only an idle consumer looks behind a long backlog, in
+            // large steps.
+            group.admit_from_log(buffer, EVENTS_MAX)?;
         }
         let chosen = group.choose(buffer, max)?;
         let consumer_id = group.record_consumer(buffer, &self.consumer, chosen.len())?;

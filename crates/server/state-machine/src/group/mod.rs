@@ -28,7 +28,7 @@ pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
 pub use read::{Availability, SearchCursor};
 pub(crate) use recount::recount;
 pub(crate) use removed::{AffectedGroups, forget_removals, record_removal};
-pub(crate) use rows::settings;
+pub(crate) use rows::{count_waiting, settings};
 pub(crate) use settings::{group_names, is_behind, sweep};
 pub use waiting::{GroupBacklog, OldestEvent};
 

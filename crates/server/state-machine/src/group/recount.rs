@@ -23,6 +23,7 @@ pub(crate) fn recount(recount: &Recount<'_>, head: Position) -> Result<(), Store
             count(|entry| entry.state() != State::Parked),
         )?;
         recount.equal(&of("swept"), group.swept_count, count(|entry| entry.swept))?;
+        recount.equal_rows(&of("blocked"), group.waiting_count, group.list(List::Waiting))?;
         recount.equal_rows(&of("parked"), group.parked_count, group.list(List::Parked))?;
         for list in [List::Consumers, List::ConsumerOrder] {
             let what = format!("the consumers of group {:?}", group.settings.name);

@@ -17,9 +17,13 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, plant};
 
-/// The maximum number of events of a group that are not settled, parked ones included. At this
+/// The maximum number of events of a group that are ready, in flight, delayed or parked. At this
 /// limit the group admits no further events. Tests reach it with few events.
 pub(super) const HELD_MAX: u64 = if cfg!(test) { 250 } else { 10_000 };
+
+/// The same for the events that wait for an earlier one with their key. Up to this backlog, one key
+/// does not stop the others.
+pub(super) const WAITING_MAX: u64 = if cfg!(test) { 1_000 } else { 200_000 };
 
 /// A group as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -70,6 +74,9 @@ pub(super) struct GroupRow {
     /// While its namespace is full: the events after this position are held beyond the quota (`quota.rs`).
     #[prost(uint64, optional, tag = "15")]
     pub(super) overdraft_after: Option<u64>,
+    /// How many of the open events wait for an earlier one with their key.
+    #[prost(uint64, tag = "16")]
+    pub(super) waiting_count: u64,
 }
 
 /// The state of an event that is not settled.
@@ -178,6 +185,16 @@ pub(crate) fn settings(
     Ok(write_buffer::load::<GroupRow>(reader, &group_key(name))?.map(|row| row.settings))
 }
 
+/// Sets the number of waiting events in each group from its list.
+pub(crate) fn count_waiting(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    for (key, value) in buffer.scan_prefix(group_key("")).collect::<Result<Vec<_>, _>>()? {
+        let mut row: GroupRow = write_buffer::decode(value)?;
+        row.waiting_count = row.first(buffer, List::Waiting, usize::MAX)?.len() as u64;
+        buffer.save(key, &row);
+    }
+    Ok(())
+}
+
 pub(super) fn group_key(name: &str) -> Key {
     Key::of(Table::Group).raw(name.as_bytes())
 }
@@ -213,8 +230,9 @@ impl GroupRow {
 
     /// How many more events the group may admit. Swept events do not block new ones, up to a limit.
     pub(super) fn space(&self) -> u64 {
-        let held = self.open_count + self.parked_count;
-        HELD_MAX.saturating_sub(held.saturating_sub(self.swept_count.min(HELD_MAX)))
+        let held = self.open_count - self.waiting_count + self.parked_count;
+        let space = HELD_MAX.saturating_sub(held.saturating_sub(self.swept_count.min(HELD_MAX)));
+        space.min(WAITING_MAX.saturating_sub(self.waiting_count))
     }
 
     /// The first positions in a list.
@@ -269,6 +287,7 @@ impl Group {
             buffer.delete(self.row.state_key(position, from));
             *self.count(from) -= 1;
             self.row.swept_count -= u64::from(from.swept);
+            self.row.waiting_count -= u64::from(from.state() == State::Waiting);
         }
         let entry_key = self.row.list(List::Entries).u64(position);
         if let Some(to) = to {
@@ -276,6 +295,7 @@ impl Group {
             buffer.save(entry_key, to);
             *self.count(to) += 1;
             self.row.swept_count += u64::from(to.swept);
+            self.row.waiting_count += u64::from(to.state() == State::Waiting);
         } else {
             buffer.delete(entry_key);
         }

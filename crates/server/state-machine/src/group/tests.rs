@@ -6,7 +6,7 @@ mod consumers;
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use super::rows::{GroupRow, HELD_MAX, group_key};
+use super::rows::{GroupRow, HELD_MAX, WAITING_MAX, group_key};
 use crate::{Availability, Limits, MachineConfig, SearchCursor, testing::Harness};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, command::Op, outcome},
@@ -217,6 +217,22 @@ fn removed_events_do_not_fill_a_group_whether_they_are_parked_or_in_flight() {
         assert_eq!((availability(&h), progress(&h).full), (Availability::Events, false));
         assert_eq!(fetch(&mut h, "a", 1), [(HELD_MAX + 1, 1)]);
     }
+}
+
+#[test]
+fn the_backlog_of_one_key_stops_no_other_and_its_rows_are_bounded() {
+    let mut h = Harness::new();
+    create(&mut h, group(How::OrderedByStream));
+    let backlog = 3 * HELD_MAX;
+    append_many(&mut h, "busy", backlog);
+    append(&mut h, "quiet", "");
+    append_many(&mut h, "busy", WAITING_MAX);
+    let fetch_all = |h: &mut Harness| Vec::from_iter((0..50).flat_map(|_| fetch(h, "a", 1)));
+    assert_eq!(fetch_all(&mut h), [(1, 1), (backlog + 1, 1)]);
+    let Progress { open_count, full, .. } = progress(&h);
+    assert_eq!((open_count, full), (WAITING_MAX + 2, true));
+    settle(&mut h, &[(1, 1)], Action::Acknowledge);
+    assert_eq!(fetch_all(&mut h), [(2, 1)], "the busy key keeps its order");
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! A watch of keys may start at the compact revision. So the sweep frees what the deletions of that
 //! revision replaced, but leaves their own small rows until the next compaction.
 
+use super::retention;
 use crate::core::{
     Command, Error, Keyspace, NO_STREAMS, Policy, Record, Require, Requirement, Retry, WriteBuffer,
     access::requirement::cluster as cluster_names,
@@ -77,9 +78,11 @@ impl Command for CompactRequest {
 
 /// Does the next step of automatic compaction and of the sweeps; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let of_keys = retention::current(&buffer.counters, buffer.config);
+    retention::compact_by_size(buffer, of_keys.bytes);
     for keyspace in HISTORIES {
-        let retained = match buffer.counters.retained {
-            Some(rule) if keyspace == Keyspace::User => rule.revisions,
+        let retained = match keyspace {
+            Keyspace::User => of_keys.revisions,
             _ => buffer.config.retained_revisions,
         };
         let newest = buffer.head.revision_of(keyspace).value();
@@ -134,7 +137,7 @@ fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
 /// of a row stays until it is replaced.
 fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreError> {
     let min_steps = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
-    let steps = min_steps + 2 * buffer.change_count();
+    let steps = min_steps + 2 * buffer.changes_of_entry().len();
     let of_keys = keyspace == Keyspace::User;
     let mut through = sweepable(buffer, keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);

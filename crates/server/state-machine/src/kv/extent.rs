@@ -50,7 +50,7 @@ impl Extent {
     }
 }
 
-fn nested(txn: &TxnRequest) -> impl Iterator<Item = &TxnRequest> {
+pub(super) fn nested(txn: &TxnRequest) -> impl Iterator<Item = &TxnRequest> {
     txn.success.iter().chain(&txn.failure).filter_map(|op| match &op.request {
         Some(Request::Txn(nested)) => Some(nested),
         _ => None,

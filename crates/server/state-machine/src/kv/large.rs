@@ -31,9 +31,14 @@ use quorate_proto::{
 use quorate_store::{Rows, StoreError};
 use quorate_types::{KeyRange, Revision};
 
+/// The longest list of a transaction that any cluster allows. The node that receives a request
+/// checks the cluster's own limit, with [`View::check_operations`].
+pub(super) const OPS_MAX: usize = 2_048;
+
 /// The limits that can be set.
 const KEYS: RangeInclusive<u64> = 1 << 10..=1 << 24;
 const BYTES: RangeInclusive<u64> = 4 << 20..=4 << 30;
+const OPERATIONS: RangeInclusive<u64> = WRITE_LIMITS.operations..=OPS_MAX as u64;
 
 /// An entry of the timer for pending work removes so many keys for each item that it may release.
 const TIMED_KEYS: u64 = 8;
@@ -61,12 +66,18 @@ impl Command for SetWriteLimitsRequest {
     }
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        let WriteLimits { keys, bytes } = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
-        vec![Record::new("SetWriteLimits", "", format_args!("{keys} keys, {bytes} bytes"))]
+        let WriteLimits { keys, bytes, operations } =
+            buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
+        let limits = format!("{keys} keys, {bytes} bytes, {operations} operations");
+        vec![Record::new("SetWriteLimits", "", limits)]
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        for (field, value, allowed) in [("keys", self.keys, KEYS), ("bytes", self.bytes, BYTES)] {
+        for (field, value, allowed) in [
+            ("keys", self.keys, KEYS),
+            ("bytes", self.bytes, BYTES),
+            ("operations", self.operations, OPERATIONS),
+        ] {
             if value != 0 && !allowed.contains(&value) {
                 let (min, max) = allowed.into_inner();
                 return Err(invalid(format!(
@@ -80,8 +91,11 @@ impl Command for SetWriteLimitsRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let old = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
         let or = |new: u64, old: u64| if new == 0 { old } else { new };
-        let limits =
-            WriteLimits { keys: or(self.keys, old.keys), bytes: or(self.bytes, old.bytes) };
+        let limits = WriteLimits {
+            keys: or(self.keys, old.keys),
+            bytes: or(self.bytes, old.bytes),
+            operations: or(self.operations, old.operations),
+        };
         if limits != old {
             buffer.counters.write_limits = Some(limits);
         }

@@ -1,5 +1,8 @@
 //! How much history of keys is kept, and the command that skips revisions.
 //!
+//! A limit by size counts the newer half of the history. Whenever that is full, the older half is
+//! compacted, so no size is stored for each revision.
+//!
 //! `kv/compaction.rs` applies a limit by count. A limit by age uses two kinds of timers: a tenth of
 //! the age after a write, one records the newest revision, and the whole age later, another
 //! compacts it. So about ten are set at a time, and none in an idle cluster.
@@ -11,7 +14,10 @@ use crate::core::{
     TimerKind, View, WriteBuffer,
     access::requirement::cluster as cluster_names,
     done, duration, invalid,
-    rows::head::{self, Retained},
+    rows::{
+        effect::Keyspace,
+        head::{self, Counters, NewerHistory, Retained},
+    },
     settings::MachineConfig,
 };
 use quorate_proto::{
@@ -28,24 +34,68 @@ use quorate_types::{Duration, LogTime, Revision, plant};
 /// The ages that can be set, in milliseconds: 1 s to 10 years.
 const AGES_MS: RangeInclusive<u64> = 1_000..=3_653 * 86_400_000;
 
+/// The smallest size that can be set, in bytes.
+const BYTES_MIN: u64 = 1 << 20;
+
+/// What a change counts beside its key and its value, in bytes.
+const CHANGE_BYTES: usize = 64;
+
 /// The highest revision to skip to. Clients of etcd have signed revisions.
 const SKIPPED_MAX: u64 = 1 << 62;
 
-/// The limits of the history by count and by age; 0 is none.
-struct RetentionLimits {
-    revisions: u64,
+/// The limits of the history by count, age and size; 0 is none. At most one is set.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RetentionLimits {
+    pub(super) revisions: u64,
     age_ms: u64,
+    pub(super) bytes: u64,
 }
 
 fn limits(request: &SetRetentionRequest) -> Result<RetentionLimits, Refusal> {
+    let none = RetentionLimits::default();
     match request.retention.ok_or_else(|| invalid("`retention` is missing"))?.limit {
-        None => Ok(RetentionLimits { revisions: 0, age_ms: 0 }),
+        None => Ok(none),
         Some(Limit::Revisions(0)) => Err(invalid("`revisions` is 0; it must be at least 1")),
-        Some(Limit::Revisions(revisions)) => Ok(RetentionLimits { revisions, age_ms: 0 }),
+        Some(Limit::Revisions(revisions)) => Ok(RetentionLimits { revisions, ..none }),
         Some(Limit::Age(age)) => match duration::millis(duration::read(&age, "age")?) {
-            age_ms if AGES_MS.contains(&age_ms) => Ok(RetentionLimits { revisions: 0, age_ms }),
+            age_ms if AGES_MS.contains(&age_ms) => Ok(RetentionLimits { age_ms, ..none }),
             _ => Err(invalid(format!("`age` is {age}; it must be from 1 s to 10 years"))),
         },
+        Some(Limit::Bytes(bytes @ BYTES_MIN..)) => Ok(RetentionLimits { bytes, ..none }),
+        Some(Limit::Bytes(bytes)) => {
+            Err(invalid(format!("`bytes` is {bytes}; it must be at least 1 MiB")))
+        }
+    }
+}
+
+/// The limits that a command has set, or else the default.
+pub(super) fn current(counters: &Counters, config: &MachineConfig) -> RetentionLimits {
+    let none = RetentionLimits::default();
+    match (counters.retained, config.retained_key_bytes) {
+        (Some(Retained { revisions, age_ms, bytes, .. }), _) => {
+            RetentionLimits { revisions, age_ms, bytes }
+        }
+        (None, 0) => RetentionLimits { revisions: config.retained_revisions, ..none },
+        (None, bytes) => RetentionLimits { bytes, ..none },
+    }
+}
+
+/// Runs after each entry: counts its changes, and compacts the older half of a history that has
+/// reached `limit` bytes. 0 is no limit.
+pub(super) fn compact_by_size(buffer: &mut WriteBuffer<'_>, limit: u64) {
+    if limit == 0 {
+        return;
+    }
+    let changes = buffer.changes_of_entry().iter();
+    let of_keys = changes.filter(|change| change.keyspace == Keyspace::User);
+    let added: usize =
+        of_keys.map(|change| change.kv.key.len() + change.kv.value.len() + CHANGE_BYTES).sum();
+    let newer = &mut buffer.counters.newer_history;
+    newer.bytes += added as u64;
+    if newer.bytes >= limit / 2 {
+        let kv = &mut buffer.head.kv;
+        kv.compact_revision = kv.compact_revision.max(Revision::new(newer.after));
+        *newer = NewerHistory { after: kv.revision.value(), bytes: 0 };
     }
 }
 
@@ -64,6 +114,9 @@ impl Command for SetRetentionRequest {
                 vec![Record::new("SetRetention", "", format_args!("{count} revisions"))]
             }
             Some(Limit::Age(age)) => vec![Record::new("SetRetention", "", age)],
+            Some(Limit::Bytes(bytes)) => {
+                vec![Record::new("SetRetention", "", format_args!("{bytes} bytes"))]
+            }
             None => vec![Record::new("SetRetention", "", "manual")],
         }
     }
@@ -73,10 +126,10 @@ impl Command for SetRetentionRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let RetentionLimits { revisions, age_ms } = limits(self).expect(CHECKED);
+        let new @ RetentionLimits { revisions, age_ms, bytes } = limits(self).expect(CHECKED);
         let before = buffer.counters.retained;
         // A tool that sets the same age repeatedly must not delay the compactions.
-        if before.is_none_or(|rule| rule.revisions != revisions || rule.age_ms != age_ms) {
+        if before.is_none() || current(&buffer.counters, buffer.config) != new {
             if let Some(retained) = before.filter(|retained| retained.due_ms != 0) {
                 buffer.clear_timer(
                     LogTime::from_millis(retained.due_ms),
@@ -87,7 +140,7 @@ impl Command for SetRetentionRequest {
             let set_by = buffer.entry_number();
             let scheduled = buffer.head.kv.compact_revision.value();
             buffer.counters.retained =
-                Some(Retained { set_by, revisions, age_ms, scheduled, due_ms: 0 });
+                Some(Retained { set_by, revisions, age_ms, scheduled, due_ms: 0, bytes });
         }
         done(SetRetentionResponse { revision: buffer.head.kv_revision().value() })
     }
@@ -172,11 +225,13 @@ impl View {
     /// `kv.v1.KvService/GetRetention`.
     pub fn retention(&self) -> Result<GetRetentionResponse, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
-        let limit = match counters.retained {
-            None => Some(Limit::Revisions(MachineConfig::default().retained_revisions)),
-            Some(Retained { revisions: 0, age_ms: 0, .. }) => None,
-            Some(Retained { revisions, age_ms: 0, .. }) => Some(Limit::Revisions(revisions)),
-            Some(rule) => Some(Limit::Age(duration::to_wire(Duration::from_millis(rule.age_ms)))),
+        let limit = match current(&counters, &MachineConfig::default()) {
+            RetentionLimits { bytes: bytes @ 1.., .. } => Some(Limit::Bytes(bytes)),
+            RetentionLimits { revisions: count @ 1.., .. } => Some(Limit::Revisions(count)),
+            RetentionLimits { age_ms: age_ms @ 1.., .. } => {
+                Some(Limit::Age(duration::to_wire(Duration::from_millis(age_ms))))
+            }
+            _ => None,
         };
         Ok(GetRetentionResponse {
             retention: Some(Retention { limit }),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::{
     core::{
         Command, Disk, Error, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record, Require,
-        Requirement, Requires, Retry, WriteBuffer,
+        Requirement, Requires, Retry, View, WriteBuffer,
         budget::Budget,
         done, invalid,
         limits::check_range,
@@ -19,6 +19,7 @@ use crate::{
             keyspace::{self, Current},
             read::{self, validate_range},
         },
+        settings::WRITE_LIMITS,
     },
     kv::{
         self,
@@ -42,8 +43,8 @@ use quorate_proto::{
 use quorate_store::{Reader as _, StoreError};
 use quorate_types::{KeyRange, Revision, plant};
 
-/// The maximum number of comparisons in a transaction, and of operations in each of its lists.
-const OPS_MAX: usize = 128;
+/// The most transactions around a nested one. It bounds the recursion.
+const DEPTH_MAX: usize = 128;
 
 /// The maximum number of comparisons and operations of a transaction with all nested ones. etcd's
 /// largest write has fewer.
@@ -84,7 +85,8 @@ impl Command for TxnRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        check_txn(self, OPS_MAX, &mut 0).map(drop)
+        check_lengths(self, large::OPS_MAX, DEPTH_MAX)?;
+        check_txn(self, &mut 0).map(drop)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
@@ -107,36 +109,55 @@ fn check_compare(compare: &Compare) -> Result<(), Refusal> {
     }
 }
 
-/// Checks a transaction whose lists may have `ops_max` elements. Returns what either branch writes.
-fn check_txn<'a>(
-    txn: &'a TxnRequest,
-    ops_max: usize,
-    elements: &mut usize,
-) -> Result<Writes<'a>, Refusal> {
-    let lists = [txn.compare.len(), txn.success.len(), txn.failure.len()];
-    let longest = lists.into_iter().max().unwrap_or_default();
-    *elements += lists.into_iter().sum::<usize>();
-    let too_many = |message: String| Err(invalid(message).with("rule", "too_many_operations"));
-    if longest > ops_max {
-        return too_many(format!(
-            "a transaction's list holds {longest} elements; the limit is {ops_max}"
-        ));
-    } else if *elements > WIDE_ELEMENTS_MAX {
-        return too_many(format!("transactions have at most {WIDE_ELEMENTS_MAX} elements in all"));
+fn too_many(message: String) -> Refusal {
+    invalid(message).with("rule", "too_many_operations")
+}
+
+/// Checks that no list has more than `ops_max` elements, less the longest lists around it, as in etcd.
+fn check_lengths(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), Refusal> {
+    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let Some(ops_left) = ops_max.checked_sub(longest) else {
+        return Err(too_many(format!(
+            "a transaction's list holds {longest} elements; the limit is {ops_max}: split it, or \
+             raise `quorate kv limits --operations`"
+        )));
+    };
+    extent::nested(txn).try_for_each(|nested| match depth_max.checked_sub(1) {
+        Some(depth_left) => check_lengths(nested, ops_left, depth_left),
+        None => Err(too_many(format!("transactions nest at most {DEPTH_MAX} deep"))),
+    })
+}
+
+impl View {
+    /// Checks a transaction against the cluster's limit of operations.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of a list that is too long.
+    pub fn check_operations(&self, txn: &TxnRequest) -> Result<(), Error> {
+        // No cluster has less than the default, so most transactions need no read.
+        if check_lengths(txn, WRITE_LIMITS.operations as usize, DEPTH_MAX).is_ok() {
+            return Ok(());
+        }
+        let limits = self.write_limits()?.limits.unwrap_or(WRITE_LIMITS);
+        Ok(check_lengths(txn, limits.operations as usize, DEPTH_MAX)?)
+    }
+}
+
+/// Checks a transaction, and returns what either branch writes.
+fn check_txn<'a>(txn: &'a TxnRequest, elements: &mut usize) -> Result<Writes<'a>, Refusal> {
+    *elements += txn.compare.len() + txn.success.len() + txn.failure.len();
+    if *elements > WIDE_ELEMENTS_MAX {
+        let message = format!("transactions have at most {WIDE_ELEMENTS_MAX} elements in all");
+        return Err(too_many(message));
     }
     txn.compare.iter().try_for_each(check_compare)?;
-    let nested = ops_max - longest;
-    let mut writes = check_ops(&txn.success, nested, elements)?;
-    writes.extend(check_ops(&txn.failure, nested, elements)?);
+    let mut writes = check_ops(&txn.success, elements)?;
+    writes.extend(check_ops(&txn.failure, elements)?);
     Ok(writes)
 }
 
 /// Checks one list: each operation, and that no key is written twice.
-fn check_ops<'a>(
-    ops: &'a [RequestOp],
-    nested: usize,
-    elements: &mut usize,
-) -> Result<Writes<'a>, Refusal> {
+fn check_ops<'a>(ops: &'a [RequestOp], elements: &mut usize) -> Result<Writes<'a>, Refusal> {
     let mut writes = Writes::default();
     for op in ops {
         let mut own = Writes::default();
@@ -157,7 +178,7 @@ fn check_ops<'a>(
                 (&*request.request_id, request.require_lock.is_some())
             }
             Some(Request::Txn(request)) => {
-                own = check_txn(request, nested, elements)?;
+                own = check_txn(request, elements)?;
                 (&*request.request_id, false)
             }
         };

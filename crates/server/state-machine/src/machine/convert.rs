@@ -4,8 +4,8 @@
 //! here, and the backups in `tests/fixtures/0.2.0/` test it. Every founder converts the same rows, so
 //! each step must be deterministic.
 //!
-//! Level 2 has the rows of level 3. But a cluster that began on release 0.1 converted some rows only
-//! when a command next used them. These steps finish that work.
+//! A cluster that began on release 0.1 converted some rows only when a command next used them. The
+//! first steps finish that work. The last ones add the fields of level 3.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,7 +18,7 @@ use crate::{
             head::{self, Head},
             write_buffer::RunStart,
         },
-        settings::MachineConfig,
+        settings::{MachineConfig, WRITE_LIMITS},
         tenant::{
             rows::NamespaceRow,
             share::{Queue, Shared},
@@ -28,6 +28,7 @@ use crate::{
     },
     dedup,
     event::{notices, removals},
+    group,
     kafka::{self, offsets::Subscription},
     machine::reports::Areas,
     snapshot::{SnapshotError, SnapshotLoader},
@@ -94,6 +95,10 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
     record_early_deletions(&mut buffer)?;
     store_topic_ids(&mut buffer)?;
     count_offsets(&mut buffer)?;
+    if let Some(limits) = &mut buffer.counters.write_limits {
+        limits.operations = WRITE_LIMITS.operations;
+    }
+    group::count_waiting(&mut buffer)?;
     usage::settle(&mut buffer)?;
     let finished = buffer.finish();
     store.commit_changes(finished.batch)?;

@@ -97,7 +97,7 @@ pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Result<(
     if lease_id == 0 {
         return Ok(());
     }
-    let WriteLimits { keys, bytes } = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
+    let WriteLimits { keys, bytes, .. } = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
     let (what, limit) = match LeaseSize::of(buffer, session)? {
         size if size.keys > keys => ("keys", keys),
         size if size.bytes > bytes => ("bytes of keys", bytes),

@@ -114,7 +114,7 @@ pub(crate) fn on_timer(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), St
 
 /// Requests passes for the services whose instances the entry has changed; runs after each entry.
 pub(crate) fn follow_instances(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let changes = buffer.applied.changes.iter().rev().take(buffer.change_count());
+    let changes = buffer.changes_of_entry().iter().rev();
     let services: BTreeSet<Vec<u8>> = changes
         .filter(|change| change.keyspace == Keyspace::Instances)
         .filter_map(|change| change.kv.key.split(|byte| *byte == 0).next().map(<[u8]>::to_vec))

@@ -76,6 +76,7 @@ impl Recount<'_> {
             left_revision: _,
             left_changes: _,
             retained: _,
+            newer_history: _,
             request_first: _,
             request_next: _,
             forgotten_ms: _,

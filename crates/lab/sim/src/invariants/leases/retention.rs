@@ -45,6 +45,7 @@ impl Retained {
                 least: newest.saturating_sub(count + count / 10),
                 most: newest.saturating_sub(count),
             },
+            Some(Limit::Bytes(_)) => unreachable!("no simulated user sets a size"),
             Some(Limit::Age(age)) => {
                 let age = Duration::try_from(age).expect("the command was valid");
                 // Time passes only with entries, so the tenth counts back from one of them.

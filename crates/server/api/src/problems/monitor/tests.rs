@@ -111,7 +111,7 @@ fn elections_count_across_restarts_once_for_each_term_and_not_for_transfers() {
 #[test]
 fn rejected_and_failed_calls_are_listed_for_a_minute() {
     let mut node = Node::new();
-    node.metrics.overload_refusals = 1;
+    node.metrics.overload_refusals[Limit::Connections as usize] = 1;
     node.metrics.internal_errors = 1;
     assert_eq!(node.during(58, |_| {}), [Code::Overloaded, Code::InternalErrors]);
     assert_eq!(node.during(4, |_| {}), []);

@@ -292,7 +292,7 @@ async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory(
     }
 
     let numbers = Numbers::new(100, 4);
-    let memory = quorate_net::Quota::new(quorate_net::Resource::Queued, READ_BYTES).of(None);
+    let memory = quorate_net::Budget::new(quorate_net::Resource::Queued, READ_BYTES).of(None);
     let _others = memory.count(2 * READ_BYTES);
     for (is_merged, after, continues) in [(true, 5, true), (true, 0, false), (false, 5, false)] {
         let mut cursor =

@@ -4,7 +4,7 @@ use tokio_stream::StreamExt as _;
 
 use super::*;
 use crate::streaming::cursor::tests::Numbers;
-use quorate_net::{Quota, Resource};
+use quorate_net::{Budget, Resource};
 use quorate_store::{Damage, StoreError};
 use quorate_types::KeyRange;
 
@@ -104,7 +104,7 @@ async fn the_deadline_ends_the_stream() {
 
 #[tokio::test]
 async fn a_caller_that_left_frees_its_place() {
-    let places = Quota::new(Resource::Streams, 1);
+    let places = Budget::new(Resource::Open, 1);
     let permit = Some(Arc::new(places.of(None).take(1).unwrap()));
     let numbers = Numbers::new(0, 4);
     let updates = stream(StreamScope { permit, ..scope() }, Vec::new(), numbers.caught_up(0));
@@ -116,7 +116,7 @@ async fn a_caller_that_left_frees_its_place() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_without_memory_ends_with_a_reason_but_not_for_its_own_slow_reader() {
     // A connection's share is one read.
-    let quota = Quota::new(Resource::Queued, 1 << 20);
+    let quota = Budget::new(Resource::Queued, 1 << 20);
     let memory = Some(quota.of(Some(&quorate_net::Caller::default())));
     let mut updates = updates(StreamScope { memory, ..scope() }, async |queue: Queue<Response>| {
         while let Ok(slot) = queue.reserve_read().await {

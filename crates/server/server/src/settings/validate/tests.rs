@@ -155,7 +155,6 @@ fn timeouts_leave_time_for_heartbeats() {
     assert!(refusal(|c| c.weight = 0).starts_with("--weight"));
     assert!(refusal(|c| c.weight = 65_536).starts_with("--weight"));
     assert!(refusal(|c| c.calls_max = 0).starts_with("--calls-max"));
-    assert!(refusal(|c| c.waits_max = 0).starts_with("--waits-max"));
     assert!(refusal(|c| c.streams_max = 0).starts_with("--streams-max"));
     assert!(refusal(|c| c.message_bytes_max = 1).starts_with("--message-bytes-max"));
 }

@@ -82,7 +82,7 @@ impl Shop {
     }
 
     pub(super) fn config() -> MachineConfig {
-        with!(MachineConfig { retained_revisions: 4 })
+        with!(MachineConfig { retained_revisions: 4, retained_key_bytes: 0 })
     }
 
     /// A quota of 0 is unlimited.

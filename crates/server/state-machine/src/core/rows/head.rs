@@ -124,6 +124,18 @@ pub(crate) struct Retained {
     /// When the next one is scheduled, in milliseconds of log time; 0 if that timer is not set.
     #[prost(uint64, tag = "5")]
     pub(crate) due_ms: u64,
+    /// The limit by size, in bytes; 0 is none.
+    #[prost(uint64, tag = "6")]
+    pub(crate) bytes: u64,
+}
+
+/// The newer half of a history of keys that is limited by size (`kv/retention.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NewerHistory {
+    /// The last revision of the older half.
+    pub(crate) after: u64,
+    /// The size of the changes since.
+    pub(crate) bytes: u64,
 }
 
 /// How many rows of some kinds the state has, kept up to date so that metrics need no scan.
@@ -188,6 +200,8 @@ pub(crate) struct Counters {
     pub(crate) left_changes: u32,
     /// The retention of keys; `None` until a command sets it.
     pub(crate) retained: Option<Retained>,
+    /// The changes of keys that the next compaction by size keeps.
+    pub(crate) newer_history: NewerHistory,
     /// The limits of writes of keys; `None` until a command sets them.
     pub(crate) write_limits: Option<WriteLimits>,
     /// The number of the oldest request that may be remembered.
@@ -326,6 +340,10 @@ struct HeadRow {
     deleting_from: u64,
     #[prost(message, optional, tag = "34")]
     write_limits: Option<WriteLimits>,
+    #[prost(uint64, tag = "91")]
+    newer_history_after: u64,
+    #[prost(uint64, tag = "92")]
+    newer_history_bytes: u64,
     #[prost(uint64, tag = "50")]
     auth_version: u64,
     #[prost(enumeration = "Mode", tag = "51")]
@@ -448,6 +466,10 @@ fn counters_of(row: &HeadRow) -> Counters {
         left_revision: row.left_revision,
         left_changes: row.left_changes,
         retained: row.retained,
+        newer_history: NewerHistory {
+            after: row.newer_history_after,
+            bytes: row.newer_history_bytes,
+        },
         write_limits: row.write_limits,
         request_first: row.request_first,
         request_next: row.request_next,
@@ -505,6 +527,8 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         left_revision: counters.left_revision,
         left_changes: counters.left_changes,
         retained: counters.retained,
+        newer_history_after: counters.newer_history.after,
+        newer_history_bytes: counters.newer_history.bytes,
         deleting_from: head.kv.deleting_from.value(),
         write_limits: counters.write_limits,
         request_first: counters.request_first,

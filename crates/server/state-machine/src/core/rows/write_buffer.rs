@@ -294,9 +294,9 @@ impl<'a> WriteBuffer<'a> {
         home.map_or("", |home| &home.name)
     }
 
-    /// How many changes of the keyspace the entry has made.
-    pub(crate) fn change_count(&self) -> usize {
-        self.applied.changes.len() - self.changes_before
+    /// The changes of the keyspace that the entry has made.
+    pub(crate) fn changes_of_entry(&self) -> &[super::effect::Change] {
+        &self.applied.changes[self.changes_before..]
     }
 
     /// Copies the data of the unit's changes if they are a small part of their command.

@@ -1,6 +1,6 @@
 //! Bounds the replaced versions that one namespace keeps in the history.
 //!
-//! The history is retained by its number of revisions, so one key with large values could fill the
+//! The cluster's retention may count revisions or time, so one key with large values could fill the
 //! disks. A namespace may keep as many bytes of replaced versions as its quota of bytes. At half of
 //! that, a timer compacts what is there then; at the limit, new versions are refused until it has.
 //! That includes new rows, because nothing refuses the deletion that moves them to the history.

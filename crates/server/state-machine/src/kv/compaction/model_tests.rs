@@ -114,7 +114,11 @@ struct Model {
 
 impl Model {
     fn reopen(&mut self) {
-        let config = MachineConfig { retained_revisions: self.retained, ..Default::default() };
+        let config = MachineConfig {
+            retained_revisions: self.retained,
+            retained_key_bytes: 0,
+            ..Default::default()
+        };
         self.h.machine =
             Machine::open(Arc::new(Strict(Arc::clone(&self.h.store))), config).unwrap();
     }

@@ -130,8 +130,11 @@ fn an_entry_reads_a_bounded_number_of_bytes_for_the_sweep() {
 
 #[test]
 fn history_is_compacted_by_itself() {
-    let mut harness =
-        Harness::with(MachineConfig { retained_revisions: 20, ..MachineConfig::default() });
+    let mut harness = Harness::with(MachineConfig {
+        retained_revisions: 20,
+        retained_key_bytes: 0,
+        ..MachineConfig::default()
+    });
     for value in 0..22 {
         harness.put("a", &value.to_string());
     }
@@ -148,8 +151,11 @@ fn history_is_compacted_by_itself() {
 
 #[test]
 fn without_a_number_to_keep_nothing_is_compacted() {
-    let mut harness =
-        Harness::with(MachineConfig { retained_revisions: 0, ..MachineConfig::default() });
+    let mut harness = Harness::with(MachineConfig {
+        retained_revisions: 0,
+        retained_key_bytes: 0,
+        ..MachineConfig::default()
+    });
     for value in 0..50 {
         harness.apply(put("a", &value.to_string()));
     }

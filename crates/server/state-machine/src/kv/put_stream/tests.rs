@@ -182,7 +182,11 @@ fn streams_of_one_batch_push_out_each_other_and_no_longer_one() {
 
 #[test]
 fn compaction_keeps_up_with_batches() {
-    let mut h = Harness::with(MachineConfig { retained_revisions: 10, ..MachineConfig::default() });
+    let mut h = Harness::with(MachineConfig {
+        retained_revisions: 10,
+        retained_key_bytes: 0,
+        ..MachineConfig::default()
+    });
     let puts: Vec<(String, String)> =
         (0..200).map(|number| (format!("k{}", number % 5), number.to_string())).collect();
     let puts: Vec<(&str, &str)> = puts.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();

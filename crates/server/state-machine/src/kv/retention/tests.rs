@@ -34,15 +34,42 @@ fn idle_until(h: &mut Harness, end_ms: u64) {
 
 #[test]
 fn history_is_kept_by_count_or_until_a_client_compacts() {
-    let mut h = Harness::with(MachineConfig { retained_revisions: 10, ..Default::default() });
+    let mut h = Harness::with(MachineConfig {
+        retained_revisions: 10,
+        retained_key_bytes: 0,
+        ..Default::default()
+    });
     h.apply(set(None));
     (0..100).for_each(|_| _ = h.put("a", ""));
     assert_eq!(compacted(&h), 0);
     h.apply(set(Some(Limit::Revisions(30))));
     assert_eq!(compacted(&h), 70);
     assert_eq!(h.view().retention().unwrap().retention.unwrap().limit, Some(Limit::Revisions(30)));
-    for invalid in [Some(Limit::Revisions(0)), age(0), age(-1), age(i64::MAX)] {
+    for invalid in
+        [Some(Limit::Revisions(0)), Some(Limit::Bytes(1_000)), age(0), age(-1), age(i64::MAX)]
+    {
         assert_eq!(h.refused(set(invalid)).reason(), Reason::InvalidArgument);
+    }
+}
+
+#[test]
+fn the_default_compacts_keys_by_size_and_not_by_count() {
+    let mut h = Harness::with(MachineConfig { retained_revisions: 10, ..Default::default() });
+    (0..100).for_each(|_| _ = h.put("a", ""));
+    assert_eq!(compacted(&h), 0);
+    assert_eq!(h.view().retention().unwrap().retention.unwrap().limit, Some(Limit::Bytes(1 << 30)));
+}
+
+#[test]
+fn history_has_between_half_of_its_size_and_all_of_it() {
+    let mut h = Harness::new();
+    h.apply(set(Some(Limit::Bytes(1 << 20))));
+    // 32 of these changes have the size.
+    let value = "v".repeat((32 << 10) - "a".len() - CHANGE_BYTES);
+    for revision in 1..=100 {
+        assert_eq!(h.put("a", &value), revision);
+        let kept = revision - compacted(&h);
+        assert!((revision.min(16)..32).contains(&kept), "{kept} changes at {revision}");
     }
 }
 

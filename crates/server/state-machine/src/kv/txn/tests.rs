@@ -1,5 +1,6 @@
 //! Transactions: what is compared, what is seen, and what is taken back.
 
+use crate::kv::large::OPS_MAX;
 use bytes::Bytes;
 
 use crate::{
@@ -262,7 +263,7 @@ fn what_a_transaction_may_not_hold_is_refused() {
         let txn = TxnRequest { success: vec![request.clone()], ..TxnRequest::default() };
         assert!(validate(&Op::Txn(txn)).is_err(), "{request:?}");
     }
-    let many: Vec<_> = (0..129).map(|at| op(put(&at.to_string(), ""))).collect();
+    let many: Vec<_> = (0..=OPS_MAX).map(|at| op(put(&at.to_string(), ""))).collect();
     let txn = TxnRequest { failure: many[1..].to_vec(), ..TxnRequest::default() };
     assert_eq!(validate(&Op::Txn(txn)), Ok(()));
     let txn = TxnRequest { failure: many, ..TxnRequest::default() };
@@ -329,8 +330,24 @@ fn nested_transactions_are_bounded_and_write_no_key_twice_on_any_path() {
 
     let deep = |levels| (1..levels).fold(Vec::new(), |ops, _| vec![only(ops)]);
     let wide = |count| only(vec![reads(range("a", "", 0)); count]);
-    assert_eq!(rule(deep(129)) + &rule(vec![wide(127)]), "");
-    for too_many in [deep(130), vec![wide(128)]] {
+    assert_eq!(rule(deep(129)) + &rule(vec![wide(OPS_MAX - 1)]), "");
+    for too_many in [deep(130), vec![wide(OPS_MAX)]] {
         assert_eq!(rule(too_many), "too_many_operations");
     }
+}
+
+#[test]
+fn the_cluster_sets_how_many_operations_a_transaction_may_have() {
+    let mut h = Harness::new();
+    let fits = |h: &Harness, count| {
+        let inner = nested(Vec::new(), vec![reads(range("a", "", 0)); count], Vec::new());
+        h.view()
+            .check_operations(&TxnRequest { success: vec![inner], ..Default::default() })
+            .is_ok()
+    };
+    assert_eq!([127, 128].map(|count| fits(&h, count)), [true, false]);
+    let limits =
+        quorate_proto::kv::v1::SetWriteLimitsRequest { operations: 500, ..Default::default() };
+    h.apply(Op::SetWriteLimits(limits));
+    assert_eq!([499, 500].map(|count| fits(&h, count)), [true, false]);
 }

@@ -169,7 +169,7 @@ proptest! {
         let run = |cuts: &[usize]| {
             let store = std::sync::Arc::new(MapStore::default());
             let limits = Limits { keys: 8, released: 1, ..Limits::default() };
-            let config = MachineConfig { retained_revisions: 10, limits, ..MachineConfig::default() };
+            let config = MachineConfig { retained_revisions: 10, retained_key_bytes: 0, limits, ..MachineConfig::default() };
             let open = || Machine::open(std::sync::Arc::clone(&store) as std::sync::Arc<dyn Store>, config.clone());
             let mut machine = open().unwrap();
             let (mut rest, mut cuts) = (&entries[..], cuts.iter().cycle());

@@ -201,7 +201,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..40),
         ranges in prop::collection::vec((key(), end()), 1..6),
     ) {
-        let mut harness = Harness::with(MachineConfig { retained_revisions: 0, ..MachineConfig::default() });
+        let mut harness = Harness::with(MachineConfig { retained_revisions: 0, retained_key_bytes: 0, ..MachineConfig::default() });
         let mut model = Model::default();
         for step in &steps {
             let done = model.step(step);

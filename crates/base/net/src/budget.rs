@@ -1,23 +1,29 @@
-//! Quotas of a node for its clients, and the share that a single connection can use: permits for
-//! streams and waiting calls, and bytes of memory.
+//! The one type for the limits of a node: a budget of one resource, such as calls, connections or bytes.
+//!
+//! A caller [takes](Share::take) a part or is refused, or it [acquires](Share::acquire) one and waits in
+//! a queue (`budget/queue.rs`). One rule divides each budget among the tenants (`shares.rs`).
 //!
 //! A connection can use at most a quarter, and at most as much as it leaves free. So however many
-//! connections are greedy, something is left for the next one. A connection that waits for bytes
+//! connections are greedy, something is left for the next one. A stream that [waits](Share::wait) for bytes
 //! gets a first part up to a ceiling; there, `accept/stall.rs` finds the connections to close. Taking and
-//! releasing cost a few atomic additions. Calls without a connection, such as those of the node
-//! itself and of its peers, are only counted. Each quota is also divided among tenants (`shares.rs`).
+//! releasing cost a few atomic additions.
+
+mod queue;
 
 use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::Duration,
 };
 
 use tokio::{
-    sync::Notify,
+    sync::{Notify, oneshot},
     time::{Instant, timeout},
 };
 
@@ -44,23 +50,53 @@ const BUSY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The bytes that its connection must release to make progress.
 const PROGRESS_BYTES_MIN: usize = 64 << 10;
 
-/// The quota of a node for one resource.
+/// The budget of a node for one resource.
 #[derive(Debug)]
-pub struct Quota {
+pub struct Budget {
     resource: Resource,
     max: AtomicUsize,
     taken: AtomicUsize,
-    /// Whether a part was refused since [`Quota::take_shortage`], with little left.
+    /// Whether a part was refused since [`Budget::take_shortage`], with little left.
     is_short: AtomicBool,
     shares: Shares,
-    /// The tenants that were at their limits since [`Quota::take_short_tenants`], by id.
+    /// The tenants that were at their limits since [`Budget::take_short_tenants`], by id.
     short_tenants: Mutex<BTreeMap<u16, Tenant>>,
+    queue: Queue,
 }
 
-/// A quota from the perspective of one connection, or without a connection. Clones are equivalent.
+/// The callers of [`Share::acquire`] that wait.
+#[derive(Debug, Default)]
+struct Queue {
+    state: Mutex<QueueState>,
+    /// The number of waiters, so that a release takes no lock while there are none. A caller joins and
+    /// then reads the total, and a release lowers the total and then reads this. So one sees the other.
+    len: AtomicUsize,
+}
+
+/// The id of a waiter's tenant, and the number of its arrival.
+type Position = (u16, u64);
+
+#[derive(Debug, Default)]
+struct QueueState {
+    waiters: BTreeMap<Position, Waiter>,
+    arrivals: u64,
+    /// The tenant that had the last turn.
+    served: u16,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    share: Share,
+    amount: usize,
+    grant: oneshot::Sender<Permit>,
+    /// Whether it was the first of its tenant at the last search for a shortage.
+    is_overdue: bool,
+}
+
+/// A budget from the perspective of one connection, or without a connection. Clones are equivalent.
 #[derive(Clone, Debug)]
 pub struct Share {
-    quota: Arc<Quota>,
+    budget: Arc<Budget>,
     caller: Option<Caller>,
     tenant: Tenant,
     /// For the share of one stream.
@@ -81,7 +117,7 @@ struct WaitingSince {
     progress: (Instant, usize),
 }
 
-/// A part of a quota; released when dropped.
+/// A part of a budget; released when dropped.
 #[derive(Debug)]
 pub struct Permit {
     share: Share,
@@ -90,12 +126,12 @@ pub struct Permit {
     assigned: OnceLock<Tenant>,
 }
 
-/// Why a quota is exceeded.
+/// Why a budget is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
-    /// The node's quota is used up.
+    /// The node's budget is used up.
     Node {
-        /// The node's quota.
+        /// The node's budget.
         limit: usize,
     },
     /// The connection has used its share.
@@ -107,13 +143,13 @@ pub enum Full {
     Tenant {
         /// The tenant's current limit.
         limit: usize,
-        /// The node's quota.
+        /// The node's budget.
         max: usize,
     },
 }
 
-impl Quota {
-    /// A quota with this maximum.
+impl Budget {
+    /// A budget with this maximum.
     #[must_use]
     pub fn new(resource: Resource, max: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -123,12 +159,26 @@ impl Quota {
             is_short: false.into(),
             shares: Shares::default(),
             short_tenants: Mutex::default(),
+            queue: Queue::default(),
         })
     }
 
     /// Changes the maximum. Permits above a lower one stay valid.
     pub fn set_max(&self, max: usize) {
-        self.max.store(max, Relaxed);
+        self.max.store(max, SeqCst);
+        self.serve_queue();
+    }
+
+    /// The maximum.
+    #[must_use]
+    pub fn max(&self) -> usize {
+        self.max.load(Relaxed)
+    }
+
+    /// Whether a permit is from this budget.
+    #[must_use]
+    pub fn has_issued(self: &Arc<Self>, permit: &Permit) -> bool {
+        Arc::ptr_eq(self, &permit.share.budget)
     }
 
     /// The amount in use.
@@ -147,6 +197,7 @@ impl Quota {
         match self.resource {
             // Streams leave the rest to calls, which cannot wait.
             Resource::Bytes => max - max / 8,
+            Resource::Unread => max,
             // Most parts are estimates, and larger than what they hold.
             _ => max + max / 2,
         }
@@ -165,7 +216,8 @@ impl Quota {
     pub(crate) fn take_shortage(&self) -> usize {
         let is_short = self.is_short.swap(false, Relaxed) || self.is_exhausted();
         let target = self.ceiling() - self.max.load(Relaxed) / 4;
-        if is_short { self.taken().saturating_sub(target) } else { 0 }
+        let excess = if is_short { self.taken().saturating_sub(target) } else { 0 };
+        excess.max(self.take_shortage_of_queue())
     }
 
     /// What the tenants divide. They cannot reach the ceiling, at which all streams wait.
@@ -182,14 +234,16 @@ impl Quota {
     }
 
     /// Whether a tenant holds at most its share, so that nothing that others hold may harm it.
-    pub(crate) fn is_inside_share(&self, tenant: Tenant) -> bool {
+    #[must_use]
+    pub fn is_inside_share(&self, tenant: Tenant) -> bool {
         tenant.is_limited() && self.shares.held(tenant) <= tenant.share(self.divided())
     }
 
-    /// Whether a tenant is inside its share of a lower limit, while another one is above its own.
+    /// How much more a tenant may take now.
     #[must_use]
-    pub fn is_crowded_out(&self, tenant: Tenant, limit: usize) -> bool {
-        self.shares.is_crowded_out(tenant, self.taken(), limit)
+    pub fn available_to(&self, tenant: Tenant) -> usize {
+        let limit = self.shares.limit(tenant, self.taken(), self.divided());
+        limit.saturating_sub(self.shares.held(tenant)).min(self.max().saturating_sub(self.taken()))
     }
 
     /// The amount that must be freed of each tenant that was at its limit since the last call, by id.
@@ -198,11 +252,11 @@ impl Quota {
         short.into_iter().map(|(id, tenant)| (id, self.shares.held(tenant) / 4)).collect()
     }
 
-    /// The quota from the perspective of a connection, and of the tenant of its latest call.
+    /// The budget from the perspective of a connection, and of the tenant of its latest call.
     #[must_use]
     pub fn of(self: &Arc<Self>, caller: Option<&Caller>) -> Share {
         let tenant = caller.map_or(Tenant::UNLIMITED, Caller::tenant);
-        Share { quota: Arc::clone(self), caller: caller.cloned(), tenant, wait: None }
+        Share { budget: Arc::clone(self), caller: caller.cloned(), tenant, wait: None }
     }
 }
 
@@ -213,31 +267,31 @@ impl Share {
         Self { tenant, ..self }
     }
 
-    /// Takes a part of the quota.
+    /// Takes a part of the budget.
     ///
     /// # Errors
-    /// If the node's quota, the tenant's share or the connection's share is exceeded.
+    /// If the node's budget, the tenant's share or the connection's share is exceeded.
     pub fn take(&self, amount: usize) -> Result<Permit, Full> {
         let mut permit = self.count(amount);
         let before = self.own().saturating_sub(amount);
         let refused = match self.limit() {
-            None => Some(Full::Node { limit: self.quota.max.load(Relaxed) }),
+            None => Some(Full::Node { limit: self.budget.max.load(Relaxed) }),
             // A single item may be larger than the share.
             Some(limit) if before > 0 && before + amount > limit => {
                 Some(Full::Connection { limit })
             }
-            Some(_) => self.quota.check_tenant(self.tenant, 0).err(),
+            Some(_) => self.budget.check_tenant(self.tenant, 0).err(),
         };
         let Some(full) = refused else { return Ok(permit) };
-        // Waiters are not notified, because no more is available than before.
+        // Streams are not notified, because no more is available than before.
         permit.subtract(amount);
-        if self.quota.is_nearly_exhausted() {
-            self.quota.is_short.store(true, Relaxed);
+        if self.budget.is_nearly_exhausted() {
+            self.budget.is_short.store(true, Relaxed);
         }
         Err(full)
     }
 
-    /// Makes `held` cover at least this amount of this quota.
+    /// Makes `held` cover at least this amount of this budget.
     ///
     /// # Errors
     /// As [`Share::take`].
@@ -257,7 +311,7 @@ impl Share {
         Ok(())
     }
 
-    /// Makes `held` count exactly this amount of this quota, even if that exceeds it.
+    /// Makes `held` count exactly this amount of this budget, even if that exceeds it.
     pub fn hold(&self, held: &mut Option<Permit>, amount: usize) {
         match held {
             Some(held) if self.has_issued(held) => held.resize(amount),
@@ -265,24 +319,23 @@ impl Share {
         }
     }
 
-    /// The quota of a connection changes when it authenticates, and its tenant may change.
+    /// The budget of a connection changes when it authenticates, and its tenant may change.
     fn has_issued(&self, permit: &Permit) -> bool {
-        Arc::ptr_eq(&self.quota, &permit.share.quota)
-            && self.tenant.id() == permit.share.tenant.id()
+        self.budget.has_issued(permit) && self.tenant.id() == permit.share.tenant.id()
     }
 
-    /// Checks that the connection may take bytes that no handler has asked for. Those of large holders
+    /// Checks that the connection may take bytes for headers and small frames. Those of large holders
     /// must not make streams wait.
     ///
     /// # Errors
-    /// If little of the quota is left.
+    /// If little of the budget is left.
     pub fn check_spare(&self) -> Result<(), Full> {
-        let max = self.quota.max.load(Relaxed);
-        if self.quota.is_nearly_exhausted()
+        let max = self.budget.max.load(Relaxed);
+        if self.budget.is_nearly_exhausted()
             && self.own() > max / 256
-            && !self.quota.is_inside_share(self.tenant)
+            && !self.budget.is_inside_share(self.tenant)
         {
-            self.quota.is_short.store(true, Relaxed);
+            self.budget.is_short.store(true, Relaxed);
             return Err(Full::Node { limit: max });
         }
         Ok(())
@@ -292,21 +345,25 @@ impl Share {
     #[must_use]
     pub fn is_full(&self) -> bool {
         let own = self.own();
-        self.quota.is_exhausted()
+        self.budget.is_exhausted()
             || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
-            || self.quota.check_tenant(self.tenant, 1).is_err()
+            || self.budget.check_tenant(self.tenant, 1).is_err()
     }
 
-    /// The connection's current share; `None` if more than the quota is in use.
+    /// The connection's current share; `None` if more than the budget is in use.
     fn limit(&self) -> Option<usize> {
-        let free = self.quota.max.load(Relaxed).checked_sub(self.quota.taken())?;
-        let quarter = self.quota.max.load(Relaxed) / 4;
+        let free = self.budget.max.load(Relaxed).checked_sub(self.budget.taken())?;
+        if self.budget.resource == Resource::Unread {
+            // A client sends the beginnings of all its requests at once.
+            return Some(usize::MAX);
+        }
+        let quarter = self.budget.max.load(Relaxed) / 4;
         let is_safe =
-            || self.caller.iter().any(|caller| self.quota.is_inside_share(caller.tenant()));
+            || self.caller.iter().any(|caller| self.budget.is_inside_share(caller.tenant()));
         Some(if free >= quarter || is_safe() { quarter } else { free }.max(CONNECTION_SHARE_MIN))
     }
 
-    /// Takes a part even if that exceeds the quota, for resources that are already in use.
+    /// Takes a part even if that exceeds the budget, for resources that are already in use.
     #[must_use]
     pub fn count(&self, amount: usize) -> Permit {
         self.add(amount);
@@ -314,10 +371,15 @@ impl Share {
     }
 
     fn add(&self, amount: usize) {
-        self.quota.taken.fetch_add(amount, Relaxed);
-        self.quota.shares.add(self.tenant, amount);
+        self.budget.taken.fetch_add(amount, Relaxed);
+        self.attribute(amount);
+    }
+
+    /// Counts an amount for the tenant and the connection, once it is in the budget's total.
+    fn attribute(&self, amount: usize) {
+        self.budget.shares.add(self.tenant, amount);
         if let Some(caller) = &self.caller {
-            caller.usage(self.quota.resource).amount.fetch_add(amount, Relaxed);
+            caller.usage(self.budget.resource).amount.fetch_add(amount, Relaxed);
             if amount > 0 && caller.is_budgeted() {
                 caller.wake();
             }
@@ -338,27 +400,32 @@ impl Share {
         }
     }
 
-    /// Waits until enough is available, and takes it. Cancel safe.
+    /// Waits until enough is available for a stream, and takes it. Streams keep no order. Cancel safe.
     pub async fn wait(&self, amount: usize) -> Permit {
-        // Waiting for more than the whole quota would never end.
-        let amount = amount.min(self.quota.max.load(Relaxed) / 4);
+        // Waiting for more than the whole budget would never end.
+        let amount = amount.min(self.budget.max.load(Relaxed) / 4);
         if let Some(held) = self.attempt(amount) {
             return held;
         }
         loop {
-            let returned = async {
-                match self.usage() {
-                    Some(usage) => usage.returned.notified().await,
-                    None => core::future::pending().await,
-                }
-            };
-            let _ = timeout(CHECK_INTERVAL, returned).await;
+            self.returned().await;
             if let Some(held) = self.attempt(amount) {
                 // There may be enough left for another waiter.
                 self.usage().iter().for_each(|usage| usage.returned.notify_one());
                 return held;
             }
         }
+    }
+
+    /// Waits until the connection releases a part, or until it is time to look at the others.
+    async fn returned(&self) {
+        let returned = async {
+            match self.usage() {
+                Some(usage) => usage.returned.notified().await,
+                None => core::future::pending().await,
+            }
+        };
+        let _ = timeout(CHECK_INTERVAL, returned).await;
     }
 
     /// Tries to take a part for a waiter, and follows how long its stream has waited.
@@ -372,7 +439,7 @@ impl Share {
         }
         let now = (Instant::now(), self.usage().map_or(0, |usage| usage.released.load(Relaxed)));
         let since = since.get_or_insert(WaitingSince { start: now.0, progress: now });
-        if !self.quota.is_exhausted() && now.1.wrapping_sub(since.progress.1) >= PROGRESS_BYTES_MIN
+        if !self.budget.is_exhausted() && now.1.wrapping_sub(since.progress.1) >= PROGRESS_BYTES_MIN
         {
             since.progress = now;
         }
@@ -385,17 +452,17 @@ impl Share {
     /// Takes a part. A connection without any gets one up to the ceiling, so that a few stalled
     /// readers do not block the streams of other connections.
     fn take_or_first(&self, amount: usize) -> Option<Permit> {
-        if self.quota.is_exhausted() {
+        if self.budget.is_exhausted() {
             return None;
         }
         let has_none = self.caller.is_some() && self.own() == 0;
         // More connections gain a tenant nothing.
-        let is_first = || has_none && self.quota.check_tenant(self.tenant, 1).is_ok();
+        let is_first = || has_none && self.budget.check_tenant(self.tenant, 1).is_ok();
         self.take(amount).ok().or_else(|| is_first().then(|| self.count(amount)))
     }
 
     fn usage(&self) -> Option<&Usage> {
-        Some(self.caller.as_ref()?.usage(self.quota.resource))
+        Some(self.caller.as_ref()?.usage(self.budget.resource))
     }
 
     /// What the connection has taken.
@@ -417,8 +484,8 @@ impl Permit {
         {
             return Ok(());
         }
-        self.share.quota.shares.add(tenant, self.amount);
-        self.share.quota.check_tenant(tenant, 0)
+        self.share.budget.shares.add(tenant, self.amount);
+        self.share.budget.check_tenant(tenant, 0)
     }
 
     /// The share, with the tenant that was assigned.
@@ -445,7 +512,7 @@ impl Permit {
         Ok(())
     }
 
-    /// Changes the amount, even if that exceeds the quota.
+    /// Changes the amount, even if that exceeds the budget.
     pub fn resize(&mut self, amount: usize) {
         if amount > self.amount {
             let more = amount - self.amount;
@@ -463,12 +530,13 @@ impl Permit {
 
     fn subtract(&mut self, amount: usize) {
         self.amount -= amount;
-        let Share { quota, tenant, .. } = self.share();
-        quota.shares.release(*tenant, amount);
-        quota.taken.fetch_sub(amount, Relaxed);
+        let Share { budget, tenant, .. } = self.share();
+        budget.shares.release(*tenant, amount);
+        budget.taken.fetch_sub(amount, SeqCst);
         if let Some(usage) = self.share.usage() {
             usage.amount.fetch_sub(amount, Relaxed);
         }
+        self.share.budget.serve_queue();
     }
 
     /// The amount.
