@@ -2,7 +2,11 @@
 
 use clap::Args;
 
-use crate::cli::{Error, context::Context, output::Table};
+use crate::cli::{
+    Error,
+    context::Context,
+    output::{Table, size},
+};
 use quorate_proto::kv::v1::WriteLimits;
 use quorate_types::parse_bytes;
 
@@ -39,7 +43,7 @@ pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Er
     };
     context.show.answer(&limits, |limits| {
         let mut table = Table::new(&["KEYS", "BYTES", "OPERATIONS"]);
-        table.row([limits.keys.into(), limits.bytes.into(), limits.operations.into()]);
+        table.row([limits.keys.into(), size(limits.bytes).into(), limits.operations.into()]);
         table.into()
     })
 }

@@ -124,9 +124,27 @@ async fn a_burst_of_large_puts_and_gets_waits_for_memory() {
     for answer in join_all((0..200).map(async |_| kv.clone().put(put.clone()).await)).await {
         answer.expect("the put has waited");
     }
-    let get = RangeRequest { key: "k".into(), ..Default::default() };
+    // These reads keep large requests while they wait for their responses.
+    let range_end = vec![b'k'; 100_000].into();
+    let get = RangeRequest { key: "k".into(), range_end, ..Default::default() };
     for answer in join_all((0..200).map(async |_| kv.clone().range(get.clone()).await)).await {
         assert_eq!(answer.expect("the get has waited").into_inner().kvs[0].value, put.value);
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn large_puts_that_wait_for_a_slow_disk_keep_their_connections() {
+    let builder = Cluster::builder(1).program(PROGRAM).lab().settings("buffer_memory = '64MiB'");
+    let cluster = settle(builder.start().await).await;
+    let slow = NodeFault { sync_delay_ms: 6_000, ..Default::default() };
+    let lab = cluster.client().lab();
+    lab.add_node_fault(slow, Duration::from_secs(8)).await.expect("it is a laboratory");
+    let value = vec![7; 400_000].into();
+    let put = PutRequest { key: "k".into(), value, ..Default::default() };
+    let put_one = async |_| Node::of(&cluster, 1).await.kv.put(put.clone()).await;
+    for answer in join_all((0..150).map(put_one)).await {
+        answer.expect("the put has waited");
     }
 }
 

@@ -77,7 +77,7 @@ async fn buffered(cluster: &Cluster) -> usize {
     row.expect("it is exported").parse().expect("a number")
 }
 
-/// Waits until `count` calls are open and the node holds half of a share for them. Checks that it never
+/// Waits until `count` calls are open and the node holds a third of a share for them. Checks that it never
 /// holds more than a share in the meantime.
 async fn stalled(cluster: &Cluster, method: &str, count: usize) {
     let open = format!("method=\"{method}\"}} {count}\n");
@@ -86,7 +86,7 @@ async fn stalled(cluster: &Cluster, method: &str, count: usize) {
         assert!(held <= SHARE, "{held} bytes are held for one connection");
         let page = metrics(cluster.admin_address(1)).await;
         let is_waiting = page.contains(&open) && page.contains("quorate_overload_in_flight 0\n");
-        (is_waiting && held >= SHARE / 2 - ANSWER).then_some(())
+        (is_waiting && held >= SHARE / 3).then_some(())
     })
     .await;
 }

@@ -197,7 +197,6 @@ impl Budget {
         match self.resource {
             // Streams leave the rest to calls, which cannot wait.
             Resource::Bytes => max - max / 8,
-            Resource::Unread => max,
             // Most parts are estimates, and larger than what they hold.
             _ => max + max / 2,
         }
@@ -261,6 +260,12 @@ impl Budget {
 }
 
 impl Share {
+    /// The maximum of the whole budget.
+    #[must_use]
+    pub fn max(&self) -> usize {
+        self.budget.max()
+    }
+
     /// The same share for another tenant.
     #[must_use]
     pub fn for_tenant(self, tenant: Tenant) -> Self {

@@ -27,11 +27,13 @@ pub enum Resource {
     Open,
     /// The same, in the reserve for renewals and health checks.
     Reserved,
-    /// Bytes of unsent responses and unanswered requests.
+    /// Bytes of the requests of reads and writes, until they are answered.
+    Requests,
+    /// Bytes of unsent responses, and of the messages that streams have received.
     Bytes,
     /// Bytes that streams have read ahead of their readers.
     Queued,
-    /// Bytes of requests that have arrived, and wait unread.
+    /// Bytes of requests that wait unread, and of responses to changes for which `Bytes` is used up.
     Unread,
     /// The same as `Bytes`, for connections that have not authenticated.
     UnauthenticatedBytes,
@@ -49,6 +51,7 @@ impl Resource {
         Self::Work,
         Self::Open,
         Self::Reserved,
+        Self::Requests,
         Self::Bytes,
         Self::Queued,
         Self::Unread,

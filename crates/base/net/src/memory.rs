@@ -29,11 +29,14 @@ pub fn call_bytes(path: &str) -> usize {
 #[derive(Debug)]
 pub struct ConnectionMemory {
     pub(crate) bytes: Arc<Budget>,
+    /// Separate from `bytes`, because a read keeps its request while it waits for those. And a request
+    /// that waits for the log must not make its connection look stalled.
+    requests: Arc<Budget>,
     /// Separate from `bytes`, because a message also needs those when it leaves its queue.
     pub(crate) queued: Arc<Budget>,
     pub(crate) guests_queued: Arc<Budget>,
-    /// The beginnings of the requests that wait for `bytes`, or for their handlers.
-    pub(crate) unread: Arc<Budget>,
+    /// The beginnings of the requests that wait for `requests`, or for their handlers.
+    unread: Arc<Budget>,
     unauthenticated: Arc<Budget>,
     state: Arc<Budget>,
     /// The pool for clients sets its maximum.
@@ -49,6 +52,7 @@ impl ConnectionMemory {
             bytes: Budget::new(Resource::Bytes, buffer_bytes_max),
             queued: Budget::new(Resource::Queued, buffer_bytes_max),
             guests_queued: Budget::new(Resource::Queued, buffer_bytes_max / 32),
+            requests: Budget::new(Resource::Requests, buffer_bytes_max / 2),
             unread: Budget::new(Resource::Unread, buffer_bytes_max),
             unauthenticated: Budget::new(Resource::UnauthenticatedBytes, UNLIMITED),
             state: Budget::new(Resource::State, UNLIMITED),
@@ -127,6 +131,13 @@ impl ConnectionMemory {
         Budget::of(if is_budgeted { &self.guests_queued } else { &self.queued }, caller)
     }
 
+    /// The budget for the whole requests of reads and writes. `None` for a connection that has not
+    /// authenticated, whose requests count as [bytes](Self::bytes) while they arrive.
+    #[must_use]
+    pub fn requests(&self, caller: Option<&Caller>) -> Option<Share> {
+        (!caller.is_some_and(Caller::is_budgeted)).then(|| self.requests.of(caller))
+    }
+
     /// The budget for the bytes of a connection's requests that wait unread.
     #[must_use]
     pub fn unread(&self, caller: Option<&Caller>) -> Share {
@@ -143,7 +154,10 @@ impl ConnectionMemory {
     /// The bytes of all messages in buffers.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.bytes.taken() + self.unread.taken() + self.unauthenticated.taken()
+        [&self.bytes, &self.requests, &self.unread, &self.unauthenticated]
+            .map(|budget| budget.taken())
+            .iter()
+            .sum()
     }
 
     /// The bytes of the fixed state of all connections and calls.

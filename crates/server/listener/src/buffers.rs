@@ -109,7 +109,15 @@ impl MemoryWait {
 /// The memory of a call's largest message; on a stream, as far as it has arrived. tonic keeps that much
 /// for the next message. Counted until the body and all clones are dropped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RequestMemory(Arc<Mutex<Option<Permit>>>);
+pub(crate) struct RequestMemory(Arc<Mutex<RequestPermits>>);
+
+#[derive(Debug, Default)]
+struct RequestPermits {
+    /// The whole message of a read or a change.
+    reserved: Option<Permit>,
+    /// What is not reserved: a message as it arrives, and the elements of a decoded transaction.
+    counted: Option<Permit>,
+}
 
 /// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
 /// announces: five bytes could take megabytes of the budget.
@@ -140,7 +148,7 @@ impl Incoming {
             if let Some(size) = self.unreserved_size(&data) {
                 let reserved = self.memory.reserve_request(self.partial.len() + data.len(), size);
                 let held = Box::pin(reserved).await.map_err(|error| protocol.body_error(error))?;
-                *lock(&self.held.0) = held;
+                lock(&self.held.0).reserved = held;
             }
             if let Some(message) = self.add(data).map_err(|error| protocol.body_error(error))?
                 && self.received.replace(message).is_some()
@@ -153,7 +161,8 @@ impl Incoming {
 
     /// The size of the message with its prefix, if it has no memory yet and needs some for `data`.
     fn unreserved_size(&self, data: &[u8]) -> Option<usize> {
-        if self.partial.len() + data.len() <= Memory::UNCOUNTED_MAX || lock(&self.held.0).is_some()
+        if self.partial.len() + data.len() <= Memory::UNCOUNTED_MAX
+            || lock(&self.held.0).reserved.is_some()
         {
             return None;
         }
@@ -201,12 +210,15 @@ impl Incoming {
         let bytes_max = self.memory.message_bytes_max();
         let finished = self.scanner.read(&data, bytes_max)?;
         let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
-        let bytes = finished.max(incomplete);
+        let mut held = lock(&self.held.0);
+        let reserved = held.reserved.as_ref().map_or(0, Permit::amount);
+        let bytes = finished.max(incomplete).saturating_sub(reserved);
         match self.scanner.element_bytes() {
             0 if bytes <= Memory::UNCOUNTED_MAX => {}
-            0 => self.memory.hold_request(&mut lock(&self.held.0), bytes)?,
-            elements => self.memory.hold_decoded(&mut lock(&self.held.0), bytes + elements)?,
+            0 => self.memory.hold_request(&mut held.counted, bytes)?,
+            elements => self.memory.hold_decoded(&mut held.counted, bytes + elements)?,
         }
+        drop(held);
         if incomplete == 0 && self.partial.is_empty() {
             return Ok(Some(data).filter(|data| !data.is_empty()));
         }

@@ -103,7 +103,7 @@ pub struct Pool {
 struct State {
     members: BTreeMap<u64, Member>,
     budgets: Budgets,
-    stall_checks: [StallCheck; 4],
+    stall_checks: [StallCheck; 3],
     /// How much longer new connections may wait for logins.
     queue_time: Duration,
     next_id: u64,
@@ -190,7 +190,6 @@ impl Pool {
             },
             stall_checks: [
                 StallCheck { stalls: Stalls::new(&memory.bytes), is_for_budgeted: false },
-                StallCheck { stalls: Stalls::new(&memory.unread), is_for_budgeted: false },
                 StallCheck { stalls: Stalls::new(&memory.queued), is_for_budgeted: false },
                 StallCheck { stalls: Stalls::new(&memory.guests_queued), is_for_budgeted: true },
             ],

@@ -9,10 +9,6 @@ use super::{Budget, Permit, Position, QueueState, Share, Waiter};
 use crate::{Resource, Tenant};
 use quorate_types::lock;
 
-/// A connection acquires no more while it holds this part of a budget. That is half of its share, so
-/// its requests leave memory to its responses.
-const CONNECTION_DIVISOR: usize = 8;
-
 /// Why a part is not available.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lack {
@@ -45,10 +41,11 @@ impl Budget {
         self.queue.len.load(SeqCst)
     }
 
-    /// The total up to which callers acquire parts. Requests leave bytes to responses and streams.
+    /// The total up to which callers acquire parts. Reads leave some bytes to the responses that
+    /// cannot wait.
     fn acquirable(&self) -> usize {
         let max = self.max.load(SeqCst);
-        if self.resource == Resource::Bytes { max / 8 * 5 } else { max }
+        if self.resource == Resource::Bytes { max - max / 16 } else { max }
     }
 
     /// Gives the waiters what is available.
@@ -123,7 +120,7 @@ impl Share {
         self.claim(self.capped(amount), is_overtaking && amount > 1).ok()
     }
 
-    /// Waits in the queue for a part, which is at most an eighth of the budget. Cancel safe.
+    /// Waits in the queue for a part, which is at most a quarter of the budget. Cancel safe.
     pub async fn acquire(&self, amount: usize) -> Permit {
         if let Some(permit) = self.try_acquire(amount) {
             return permit;
@@ -143,31 +140,28 @@ impl Share {
         granted.await.expect("only its own place removes a waiter without a grant")
     }
 
-    fn connection_part(&self) -> usize {
-        (self.budget.max() / CONNECTION_DIVISOR).max(1)
-    }
-
     fn capped(&self, amount: usize) -> usize {
-        amount.min(self.connection_part())
+        amount.min((self.budget.max() / 4).max(1))
     }
 
+    /// Whether the connection has three quarters of its share. The rest is for what cannot wait.
     fn has_enough(&self) -> bool {
-        self.own() >= self.connection_part()
+        let own = self.own();
+        own > 0 && self.limit().is_none_or(|limit| own >= limit - limit / 4)
     }
 
     /// Takes a part if the node and the tenant have it. Only a tenant inside its share may overtake.
     fn claim(&self, amount: usize, is_overtaking: bool) -> Result<Permit, Lack> {
         let Self { budget, tenant, .. } = self;
         let total = budget.taken.load(SeqCst);
-        if total + amount > budget.max() {
+        if total + amount > budget.acquirable() {
             return Err(Lack::Node);
         }
         budget.shares.check(*tenant, amount, total, budget.divided()).map_err(|_| Lack::Tenant)?;
-        let total_max = match (budget.is_inside_share(*tenant), is_overtaking) {
-            (true, _) => budget.max(),
-            (false, false) => budget.acquirable(),
-            (false, true) => return Err(Lack::Node),
-        };
+        if is_overtaking && !budget.is_inside_share(*tenant) {
+            return Err(Lack::Node);
+        }
+        let total_max = budget.acquirable();
         let add = |total: usize| Some(total + amount).filter(|total| *total <= total_max);
         budget.taken.fetch_update(SeqCst, SeqCst, add).map_err(|_| Lack::Node)?;
         self.attribute(amount);
@@ -263,25 +257,25 @@ mod tests {
     #[test]
     fn no_small_part_overtakes_a_large_one_and_a_waiter_without_progress_is_a_shortage() {
         let budget = Budget::new(Resource::Bytes, 8_000);
-        let mut held = budget.of(None).count(4_500);
+        let mut held = budget.of(None).count(7_000);
         let [mut large, mut small] = [1_000, 10].map(|bytes| begin(budget.of(None), bytes));
         assert!(poll(&mut large).is_none() && poll(&mut small).is_none());
         assert_eq!([(); 2].map(|()| budget.take_shortage()), [0, 500]);
-        held.resize(4_000);
+        held.resize(6_500);
         let large = poll(&mut large).expect("it fits now");
-        assert!(poll(&mut small).is_none(), "requests leave three eighths");
+        assert!(poll(&mut small).is_none(), "a sixteenth stays free");
         drop(large);
         assert!(poll(&mut small).is_some());
     }
 
     #[tokio::test]
     async fn a_connection_waits_for_its_own_parts_and_delays_no_other() {
-        let budget = Budget::new(Resource::Work, 16);
+        let budget = Budget::new(Resource::Work, 128);
         let (greedy, other) = (Caller::default(), Caller::default());
         let of = |caller| begin(budget.of(Some(caller)), 1);
         let mut held = Vec::from_iter(core::iter::from_fn(|| poll(&mut of(&greedy))));
         let mut next = of(&greedy);
-        assert!(held.len() == 2 && poll(&mut next).is_none() && poll(&mut of(&other)).is_some());
+        assert!(held.len() == 24 && poll(&mut next).is_none() && poll(&mut of(&other)).is_some());
         held.pop();
         assert!(poll(&mut next).is_some());
     }

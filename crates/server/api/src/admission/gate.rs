@@ -302,9 +302,13 @@ impl Ticket {
         call: &Call,
         request: impl Future<Output = T>,
     ) -> Result<T, Refusal> {
-        if let Some(slot) = self.slot.take() {
-            slot.ignore();
-            self.permit = Some(call.another_permit()?);
+        // If streams have taken all open calls, the call keeps its slot.
+        let open = self.budgets.open.of(call.connection.as_ref()).for_tenant(call.tenant);
+        if self.slot.is_some()
+            && let Ok(permit) = open.take(1)
+        {
+            self.permit = Some(Arc::new(permit));
+            self.slot.take().into_iter().for_each(Slot::ignore);
         }
         let limit = self.at + DEADLINE_DEFAULT;
         let limit = self.deadline().map_or(limit, |deadline| deadline.min(limit));

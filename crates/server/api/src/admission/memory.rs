@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::release::release_slot;
 use crate::{
     call::{AdmittedCall, Call},
-    limits::budgets::Budgets,
+    limits::budgets::{Budgets, in_time},
     operation::{Class, Kind, Operation},
 };
-use quorate_net::{Caller, Permit, Share};
+use quorate_net::{Caller, Full, Permit, Share};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -30,6 +32,7 @@ pub struct Memory {
     budgets: Arc<Budgets>,
     connection: Option<Caller>,
     operation: &'static Operation,
+    deadline: Option<Instant>,
     /// Whether responses wait for memory instead of being refused.
     is_streamed: bool,
     /// Whether responses are only counted, and never wait.
@@ -44,7 +47,8 @@ impl Memory {
     /// The budgets of a call. They hold none of its permits.
     #[must_use]
     pub fn of(call: &Call) -> Self {
-        Self::new(Arc::clone(&call.budgets), call.connection.clone(), call.operation)
+        let memory = Self::new(Arc::clone(&call.budgets), call.connection.clone(), call.operation);
+        Self { deadline: call.deadline, ..memory }
     }
 
     /// The budgets of a call whose caller is not authenticated yet.
@@ -61,7 +65,7 @@ impl Memory {
         let is_streamed = matches!(operation.kind, Kind::Stream);
         // Renewals are small, and delaying them would let sessions expire.
         let is_unpaced = matches!(operation.class, Class::Sessions);
-        Self { budgets, connection, operation, is_streamed, is_unpaced }
+        Self { budgets, connection, operation, deadline: None, is_streamed, is_unpaced }
     }
 
     /// The same budgets for a response that is sent in parts. These wait like the responses of a stream.
@@ -101,23 +105,30 @@ impl Memory {
     /// that is not known, whose bytes count only as they arrive.
     ///
     /// # Errors
-    /// `OVERLOADED` if too many bytes wait.
+    /// `OVERLOADED` if too many bytes wait, or the wait takes too long.
     pub async fn reserve_request(
         &self,
         arrived: usize,
         size: usize,
     ) -> Result<Option<Permit>, Refusal> {
-        if self.connection.as_ref().is_some_and(Caller::is_budgeted) {
-            return Ok(None);
-        }
-        let share = self.share();
-        if let Some(held) = share.try_acquire(size) {
-            return Ok(Some(held));
-        }
-        let unread = self.budgets.memory.unread(self.connection.as_ref()).take(arrived);
-        let _unread = unread
-            .map_err(|full| self.budgets.refuse_bytes(full, self.operation, arrived, false))?;
-        Ok(Some(share.acquire(size).await))
+        let connection = self.connection.as_ref();
+        let Some(share) = self.budgets.memory.requests(connection) else { return Ok(None) };
+        let mut held = if let Some(held) = share.try_acquire(size) {
+            held
+        } else {
+            let refused = |full| self.budgets.refuse_bytes(full, self.operation, arrived, false);
+            let _unread = self.budgets.memory.unread(connection).take(arrived).map_err(refused)?;
+            self.acquire(&share, size).await?
+        };
+        held.resize(size);
+        Ok(Some(held))
+    }
+
+    async fn acquire(&self, share: &Share, bytes: usize) -> Result<Permit, Refusal> {
+        in_time(self.deadline, share.acquire(bytes)).await.ok_or_else(|| {
+            let full = share.take(bytes).err().unwrap_or(Full::Node { limit: share.max() });
+            self.budgets.refuse_bytes(full, self.operation, bytes, false)
+        })
     }
 
     /// Makes `held` cover a request that takes this many bytes once it is decoded.
@@ -180,10 +191,13 @@ impl Memory {
     pub fn hold_response(&self, bytes: usize) -> Result<Permit, Refusal> {
         self.share().take(bytes).or_else(|full| {
             if self.is_streamed {
-                Ok(self.share().count(bytes))
-            } else {
-                Err(self.budgets.refuse_bytes(full, self.operation, bytes, true))
+                return Ok(self.share().count(bytes));
             }
+            // A read can be repeated. The response of a change cannot, so it may use the queue's bytes.
+            let waiting = self.budgets.memory.unread(self.connection.as_ref());
+            let held = (self.operation.kind == Kind::Change).then(|| waiting.take(bytes).ok());
+            held.flatten()
+                .ok_or_else(|| self.budgets.refuse_bytes(full, self.operation, bytes, true))
         })
     }
 
@@ -221,6 +235,7 @@ impl Call {
         bytes > Memory::UNCOUNTED_MAX
             && self.is_patient
             && self.operation.kind == Kind::Read
+            && !self.operation.is_reserved()
             && self.connection.is_some()
             && !self.is_unproven
             && self.budgets.bytes(self.connection.as_ref()).try_acquire(bytes).is_none()
@@ -234,7 +249,8 @@ impl Call {
     ) -> Result<(Arc<Permit>, Permit), Refusal> {
         let open = self.waiting_permit()?;
         release_slot();
-        Ok((open, self.budgets.bytes(self.connection.as_ref()).acquire(bytes).await))
+        let memory = Memory::of(self);
+        Ok((open, memory.acquire(&memory.share(), bytes).await?))
     }
 }
 

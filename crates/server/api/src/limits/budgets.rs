@@ -36,7 +36,7 @@ const REFLECTION_MAX: usize = 64;
 /// The large reads that hold a view while their clients read.
 const VIEWS_MAX: usize = 128;
 
-/// The longest wait for a slot.
+/// The longest wait in a queue.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The limits of concurrent calls on a node.
@@ -84,7 +84,7 @@ pub(crate) struct Budgets {
     pub(crate) overload: Arc<Overload>,
     pub(crate) open: Arc<Budget>,
     /// For renewals, health checks and the status, once `open` is full.
-    reserve: Arc<Budget>,
+    open_reserve: Arc<Budget>,
     reflection: Arc<Budget>,
     pub(crate) views: Arc<Budget>,
     pub(crate) view_timeout: Duration,
@@ -94,6 +94,16 @@ pub(crate) struct Budgets {
     /// The most memory for one response: the share of a connection.
     pub(crate) response_bytes_max: usize,
     pub(crate) metrics: Metrics,
+}
+
+/// Waits in a queue as long as a call can; a quarter of its time is left for its work.
+pub(crate) async fn in_time<T>(
+    deadline: Option<Instant>,
+    wait: impl Future<Output = T>,
+) -> Option<T> {
+    let now = Instant::now();
+    let left = deadline.map_or(Duration::MAX, |deadline| deadline - now);
+    timeout_at(now + QUEUE_TIME_MAX.min(left / 4 * 3), wait).await.ok()
 }
 
 fn reserve_of(streams_max: usize) -> usize {
@@ -107,7 +117,7 @@ impl Budgets {
         Self {
             overload: Overload::new(limits.calls_max, &metrics),
             open: Budget::new(Resource::Open, limits.streams_max),
-            reserve: Budget::new(Resource::Reserved, reserve_of(limits.streams_max)),
+            open_reserve: Budget::new(Resource::Reserved, reserve_of(limits.streams_max)),
             reflection: Budget::new(Resource::Open, REFLECTION_MAX),
             views: Budget::new(Resource::Work, VIEWS_MAX),
             view_timeout: limits.view_timeout,
@@ -121,7 +131,7 @@ impl Budgets {
     /// Changes the limit of open calls; those above it stay open.
     pub(crate) fn set_streams_max(&self, max: usize) {
         self.open.set_max(max);
-        self.reserve.set_max(reserve_of(max));
+        self.open_reserve.set_max(reserve_of(max));
     }
 
     /// The permit for a new call that stays open. If its tenant is not known yet,
@@ -141,7 +151,7 @@ impl Budgets {
             || operation.is_reserved()
         {
             // A call that may wait, and then does, exchanges a permit of the reserve.
-            take(&self.open, 1).or_else(|full| take(&self.reserve, 1).or(Err(full)))
+            take(&self.open, 1).or_else(|full| take(&self.open_reserve, 1).or(Err(full)))
         } else {
             take(&self.open, 1)
         };
@@ -178,7 +188,7 @@ impl Budgets {
         permit.map(Arc::new).map_err(|full| self.refuse(full, Limit::Streams, class))
     }
 
-    /// Takes a slot, or waits for one if the call is patient. A quarter of its time is left for its work.
+    /// Takes a slot, or waits for one if the call is patient.
     pub(crate) async fn slot(&self, demand: Demand) -> Result<Slot, Refusal> {
         if let Some(slot) = self.overload.try_enter(demand) {
             return Ok(slot);
@@ -186,11 +196,8 @@ impl Budgets {
         if !demand.is_patient {
             return Err(self.refuse_call(demand.class));
         }
-        let now = Instant::now();
-        let left = demand.deadline.map_or(Duration::MAX, |deadline| deadline - now);
-        let entered =
-            timeout_at(now + QUEUE_TIME_MAX.min(left / 4 * 3), self.overload.enter(demand));
-        entered.await.map_err(|_| self.refuse_call(demand.class))
+        let slot = in_time(demand.deadline, self.overload.enter(demand)).await;
+        slot.ok_or_else(|| self.refuse_call(demand.class))
     }
 
     /// Counts a call that gets no slot, and returns its refusal.

@@ -78,7 +78,7 @@ fn message(sent: usize, size: usize) -> Request<Body> {
     Request::new(Body::new(Full::new(Bytes::from(data))))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_waits_until_all_of_it_fits_and_counts_until_it_is_answered() {
     let node = Node::new();
     let read = async |sent, size| {
@@ -88,17 +88,17 @@ async fn a_request_waits_until_all_of_it_fits_and_counts_until_it_is_answered() 
     };
     let _announced = read(0, 100_000).await;
     assert_eq!(node.buffered(), 0);
-    let (cut, stream, _) = read(5_000, 100_000).await;
+    let (cut, stream, _) = read(5_000, 60_000).await;
     assert_eq!(cut.expect_err("most is missing").code(), Code::Internal);
-    assert_eq!(node.buffered(), PREFIX_BYTES + 100_000);
-    let (whole, _, handler) = read(100_000, 100_000).await;
+    assert_eq!(node.buffered(), PREFIX_BYTES + 60_000);
+    let (whole, _, handler) = read(60_000, 60_000).await;
     whole.expect("there is memory");
-    let mut third = core::pin::pin!(read(100_000, 100_000));
+    let mut third = core::pin::pin!(read(60_000, 60_000));
     assert!(
         futures_util::FutureExt::now_or_never(&mut third).is_none(),
-        "the connection has an eighth"
+        "the connection has its share"
     );
-    assert_eq!(node.buffered(), 3 * (PREFIX_BYTES + 100_000));
+    assert_eq!(node.buffered(), 3 * (PREFIX_BYTES + 60_000));
     drop(handler);
     third.await.0.expect("it has waited");
     drop(stream);
@@ -166,6 +166,8 @@ async fn where_there_is_no_memory_answers_are_refused_and_streams_wait() {
     let refused = status(next(&mut node.answer(RANGE, 10_000)).await);
     assert_eq!(reason(&refused), Some(Reason::Overloaded));
     assert!(refused.message().contains("this connection has reached"), "{}", refused.message());
+    assert!(next(&mut node.answer(PUT, 10_000)).await.is_some_and(|frame| frame.is_data()));
+    let _queue = node.admission.connection_memory().unread(None).count(1 << 20);
     let unknown = status(next(&mut node.answer(PUT, 10_000)).await);
     assert_eq!(reason(&unknown), Some(Reason::OutcomeUnknown), "it was carried out");
     assert!(

@@ -90,14 +90,10 @@ impl Command for FetchRequest {
         }
         let max = if self.max == 0 { FETCHED_DEFAULT } else { self.max as usize };
         let ready = group.row.first(buffer, List::Ready, max)?.len();
-        if group.row.waiting_count < HELD_MAX {
-            if ready < max {
-                group.admit_from_log(buffer, (max - ready).max(TAKEN_MIN))?;
-            }
-        } else if ready == 0 {
-            // Each waiting event is a row. So only an idle consumer looks behind a long backlog, in
-            // large steps.
-            group.admit_from_log(buffer, EVENTS_MAX)?;
+        if ready < max {
+            // Behind a long backlog of waiting events, the next other key may be far away.
+            let count_min = if group.row.waiting_count < HELD_MAX { TAKEN_MIN } else { EVENTS_MAX };
+            group.admit_from_log(buffer, (max - ready).max(count_min))?;
         }
         let chosen = group.choose(buffer, max)?;
         let consumer_id = group.record_consumer(buffer, &self.consumer, chosen.len())?;

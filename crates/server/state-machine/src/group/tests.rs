@@ -236,6 +236,20 @@ fn the_backlog_of_one_key_stops_no_other_and_its_rows_are_bounded() {
 }
 
 #[test]
+fn a_consumer_that_is_busy_with_the_backlog_of_one_key_gets_another_soon() {
+    let mut h = Harness::new();
+    create(&mut h, group(How::OrderedByStream));
+    append_many(&mut h, "busy", 3 * HELD_MAX);
+    append(&mut h, "quiet", "");
+    let is_delivered = (0..10).any(|_| {
+        let batch = fetch(&mut h, "a", 100);
+        settle(&mut h, &batch, Action::Acknowledge);
+        batch.contains(&(3 * HELD_MAX + 1, 1))
+    });
+    assert!(is_delivered);
+}
+
+#[test]
 fn a_retry_waits_for_its_delay() {
     let mut h = Harness::new();
     create(&mut h, group(How::RoundRobin));
