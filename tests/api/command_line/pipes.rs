@@ -234,7 +234,7 @@ async fn a_prefix_of_any_size_can_be_deleted_in_batches() {
     }
     puts.finish().await.unwrap();
     let shell = Shell::new(&cluster.endpoints());
-    assert!(shell.ok("quorate kv limits").await.contains("1048576  268435456"));
+    assert!(shell.ok("quorate kv limits").await.contains("1048576  256MiB"));
     shell.expect("quorate kv limits --keys 0", 2, "1024..=16777216").await;
     shell.ok("quorate kv limits --keys 10000").await;
     let refused = shell.expect("quorate kv delete --prefix y/", 67, "more than 10000 keys").await;

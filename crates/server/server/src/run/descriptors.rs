@@ -26,9 +26,8 @@ pub(super) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
     let dns = config.discovery.dns_listen.map_or(0, |_| discovery::DNS_CONNECTIONS_MAX);
     let reserved = RESERVED_DESCRIPTORS + discovery::PROBES_MAX + admin::CONNECTIONS_MAX + dns;
     let limits = &mut config.connections;
-    let clients = limits.connections_max;
+    let clients = limits.connections_max.saturating_add(limits.surplus_max());
     let peers = limits.peer_connections_max;
-    let reserved = reserved + limits.surplus_max();
     let needed = reserved.saturating_add(clients).saturating_add(peers);
     let allowed = raise(needed);
     if allowed >= needed {
@@ -39,6 +38,7 @@ pub(super) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
             "the limit of open files is {allowed}; raise it to {needed} (ulimit -n, LimitNOFILE)"
         )));
     };
+    let clients = clients - limits.surplus_max().min(clients / 2);
     limits.connections_max = clients;
     limits.peer_connections_max = peers;
     let connections_max = clients;
