@@ -94,12 +94,12 @@ fn a_publication_is_refused_after_another_one(page: &Visit) {
     page.sees("dialog del", "");
     assert_eq!(page.texts("dialog :is(del, ins)"), ["- workers = 1", "+ workers = 3"]);
     page.is_accessible();
-    page.cli("config publish shop - --format toml --as eve", "workers = 2\n");
+    page.cli("config publish shop - --format toml", "workers = 2\n");
     page.click(CONFIRM);
     page.sees("dialog .bad", "is at version 2, not 1");
     page.click("[data-action=back]");
     page.click("[data-action=review]");
-    page.sees("dialog .warn", "eve has published version 2");
+    page.sees("dialog .warn", "admin has published version 2");
     page.sees("dialog del", "workers = 2");
     confirm(page, "Published version 3");
 

@@ -49,7 +49,7 @@ impl Secured {
         fs::write(&ca, authority.pem()).expect("it is written");
         let settings = format!(
             "tls_client_ca = '{}'\ntls_client_cert_optional = true\n\
-             etcd_password_iterations = 1000\nstreams_max = 64\nbuffer_memory = '64MiB'",
+             etcd_password_iterations = 1000\nstreams_max = 512\nbuffer_memory = '64MiB'",
             ca.display()
         );
         let builder = Cluster::builder(1).program(PROGRAM).etcd().tls().auth();

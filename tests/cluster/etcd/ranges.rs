@@ -33,7 +33,7 @@ pub(super) async fn reads_above_the_memory_quota_are_answered_together(etcd: &Et
 
     // More than the turns of a connection.
     let first = RangeRequest { limit: 1, ..prefix("large/") };
-    for page in join_all((0..24).map(|_| etcd.range(first.clone()))).await {
+    for page in join_all((0..32).map(|_| etcd.range(first.clone()))).await {
         assert!(page.kvs == all.kvs[..1] && page.more && page.count == all.count);
     }
 

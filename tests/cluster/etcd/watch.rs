@@ -137,7 +137,7 @@ pub(super) async fn a_notice_divides_the_changes_of_all_watches(etcd: &Etcd, wri
 /// The node has 64 streams, of which a connection gets a quarter.
 pub(super) async fn each_watch_counts_as_a_stream(etcd: &Etcd) {
     let mut watches = etcd.watches().await;
-    for id in 0..16 {
+    for id in 0..128 {
         assert_eq!(watches.create(watch("many")).await, Ok(id));
     }
     let reason = "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";

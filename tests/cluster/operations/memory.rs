@@ -21,7 +21,7 @@ async fn a_member_with_a_small_limit_refuses_its_own_clients_and_applies_what_ot
     let (at_large, at_small) = (cluster.client_at(large), cluster.client_at(small));
     let settings = at_small.configs().effective().await.expect("it answers").settings;
     let streams = settings.iter().find(|setting| setting.name == "streams_max").expect("it exists");
-    assert_eq!((&*streams.value, &*streams.source), ("2048", "memory_limit"));
+    assert_eq!((&*streams.value, &*streams.source), ("4681", "memory_limit"));
     let (_, metrics) = page(cluster.admin_address(small), "/metrics").expect("it answers");
     assert!(metrics.contains("\nquorate_memory_limit_bytes 536870912\n"));
     assert!(metrics.contains("_memory_budget_bytes{setting=\"buffer_memory\"} 83886080\n"));

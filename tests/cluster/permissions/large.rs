@@ -21,8 +21,8 @@ use super::{
 };
 use crate::eventually;
 
-/// What one of two namespaces can get of the 64 turns of large reads.
-const TURNS: usize = 34;
+/// What one of two namespaces can get of the 128 turns of large reads.
+const TURNS: usize = 68;
 /// Their keys exceed what one entry deletes.
 const LONG_KEYS: usize = 600;
 

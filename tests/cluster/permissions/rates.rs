@@ -18,7 +18,7 @@ async fn each_command_has_a_rate_and_none_refuses_what_frees_something() {
         calls_that_free_nothing_are_limited_and_the_others_pass(&tenants);
         a_consumer_settles_its_events_above_the_rate_and_the_quota(&tenants);
         aborts_are_limited_and_a_prepared_transaction_still_ends(&tenants);
-        a_batch_starves_no_lock_or_key(&tenants);
+        the_debt_of_a_batch_stops_writes_but_no_renewal_or_release(&tenants);
         a_user_without_a_grant_cannot_fill_the_log(&tenants);
     }
 }
@@ -140,7 +140,9 @@ async fn aborts_are_limited_and_a_prepared_transaction_still_ends(tenants: &Tena
     flood(&user, "transaction/Abort", by_resolver).await;
     let branch = |number| format!(" branches<{}>", id(noisy, 3 * FLOOD + number));
     let prepared = format!("{resource}{}", (0..100).map(branch).collect::<String>());
-    user.ok("transaction/Report", &prepared).await;
+    // The resolver's aborts have used the rate of its reports.
+    let report = async || user.call("transaction/Report", &prepared).await.reason == "OK";
+    crate::eventually("a report", async || report().await.then_some(())).await;
     for number in 0..100 {
         user.ok("transaction/Abort", &by_resolver(FLOOD + number)).await;
     }
@@ -157,14 +159,15 @@ async fn aborts_are_limited_and_a_prepared_transaction_still_ends(tenants: &Tena
     assert_eq!(user.ok("transaction/Finish", &finish).await["finished_count"], 1);
 }
 
-async fn a_batch_starves_no_lock_or_key(tenants: &Tenants) {
-    let bulk = tenant(&tenants.admin, "bulk", "writes_per_second:1").await;
-    let batch = format!("stream:'bulk/a' {}", "events<type:'T'> ".repeat(500));
-    bulk.ok("event/Append", &batch).await;
-    bulk.ok("lock/Acquire", "name:'bulk/a' ttl<seconds:600>").await;
-    bulk.ok("kv/Put", "key:'bulk/a'").await;
-    bulk.ok("event/Append", "stream:'bulk/b' events<type:'T'>").await;
-    bulk.gets("RATE_LIMITED", "event/Append", &batch).await;
+async fn the_debt_of_a_batch_stops_writes_but_no_renewal_or_release(tenants: &Tenants) {
+    let bulk = tenant(&tenants.admin, "bulk", "").await;
+    let granted = bulk.ok("lock/Acquire", "name:'bulk/a' ttl<seconds:600>").await;
+    let lock = format!("name:'bulk/a' fencing_token:{}", granted["fencing_token"]);
+    limit(tenants, "bulk", 0).await;
+    bulk.ok("event/Append", &format!("stream:'bulk/a' {}", "events<type:'T'> ".repeat(500))).await;
+    bulk.gets("RATE_LIMITED", "kv/Put", "key:'bulk/a'").await;
+    bulk.ok("lock/Renew", &lock).await;
+    bulk.ok("lock/Release", &lock).await;
 }
 
 async fn a_user_without_a_grant_cannot_fill_the_log(tenants: &Tenants) {

@@ -139,10 +139,11 @@ async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant(
     for _ in 0..3 {
         sockets.push(attack(&target.listener("client").port, HOME, &script, Some(&token)).await);
     }
-    eventually("reads to be refused", async || {
+    eventually("reads to lack memory", async || {
         let (_, text) = page(target.cluster.admin_address(1), "/metrics")?;
-        let refused = r#"method="Range",code="RESOURCE_EXHAUSTED"}"#;
-        text.lines().any(|line| line.contains(refused) && !line.ends_with(" 0")).then_some(())
+        // The node closes a stalled connection only once responses have waited in vain.
+        let closed = r#"reason="stalled"}"#;
+        text.lines().any(|line| line.contains(closed) && !line.ends_with(" 0")).then_some(())
     })
     .await;
     must("the tenant's watch", async { target.tenant().await?.is_served().await }).await;

@@ -76,8 +76,9 @@ impl<'a> Charge<'a> {
             Rate::CountedEarlier => return None,
             Rate::Counted | Rate::CountedWithLocks | Rate::Commit { .. } => Meter::Write,
             _ if is_administrator => return None,
-            Rate::Abort { .. } => Meter::Write,
-            Rate::Control | Rate::Report => Meter::Control,
+            Rate::Abort { by_resolver: false } => Meter::Write,
+            // A resolver's aborts slow its reports, and not the writes of the applications.
+            Rate::Control | Rate::Report | Rate::Abort { by_resolver: true } => Meter::Control,
             Rate::Erasure => Meter::Erasure,
             Rate::Freeing => Meter::Freeing,
         };
@@ -244,11 +245,7 @@ impl Rates {
         op: &Op,
         rate: Rate,
     ) -> Result<(), Refusal> {
-        let mut charge = Charge::of(op, rate, home_of(rights), rights.is_administrator());
-        if let (Some(charge), Rate::Abort { by_resolver: true }) = (&mut charge, rate) {
-            // That slows the resolver's reports, and not the writes of the applications.
-            charge.meter = Meter::Control;
-        }
+        let charge = Charge::of(op, rate, home_of(rights), rights.is_administrator());
         self.with_accounts(node, rights.head().version, |accounts| {
             charge.map(|charge| accounts.overdraw(charge, Instant::now()))
         })?;
