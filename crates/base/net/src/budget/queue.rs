@@ -257,10 +257,10 @@ mod tests {
     #[test]
     fn no_small_part_overtakes_a_large_one_and_a_waiter_without_progress_is_a_shortage() {
         let budget = Budget::new(Resource::Bytes, 8_000);
-        let mut held = budget.of(None).count(7_000);
+        let mut held = budget.of(None).count(6_900);
         let [mut large, mut small] = [1_000, 10].map(|bytes| begin(budget.of(None), bytes));
         assert!(poll(&mut large).is_none() && poll(&mut small).is_none());
-        assert_eq!([(); 2].map(|()| budget.take_shortage()), [0, 500]);
+        assert_eq!([(); 2].map(|()| budget.take_shortage()), [0, 400]);
         held.resize(6_500);
         let large = poll(&mut large).expect("it fits now");
         assert!(poll(&mut small).is_none(), "a sixteenth stays free");
