@@ -125,6 +125,20 @@ async fn stall_the_log(cluster: &Cluster) {
 }
 
 #[tokio::test]
+async fn patient_calls_wait_unread_and_do_not_fill_the_queue_of_the_node() {
+    // One connection may have 2,500 calls in the queue.
+    let cluster = nodes(1).lab().settings("calls_max = 256\nstreams_max = 10000").start().await;
+    let slow = NodeFault { sync_delay_ms: 100, ..Default::default() };
+    let lab = cluster.client().lab();
+    lab.add_node_fault(slow, Duration::from_secs(600)).await.expect("it is a laboratory");
+    let mut exchange = Exchange::open(&cluster, 1, None).await;
+    let calls = Vec::from_iter((0..5_000).map(|id| call(id, &put("key", "value"))));
+    calls.chunks(CALLS_MAX).for_each(|calls| exchange.send(calls.to_vec()));
+    let answers = exchange.answers(calls.len()).await;
+    assert_eq!(answers.iter().find(|answer| answer.code != Code::Ok as i32), None);
+}
+
+#[tokio::test]
 async fn calls_share_a_stream_and_each_has_its_own_outcome_and_metrics() {
     let cluster = nodes(1).start().await;
     let mut exchange = Exchange::open(&cluster, 1, None).await;

@@ -127,9 +127,7 @@ async fn idle_streams_of_a_stranger_leave_those_of_tenants() {
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant() {
-    // Reads that wait for memory are open calls. A node with 512 MiB has about so many.
-    let settings = format!("{SMALL_MEMORY}\nstreams_max = 4096");
-    let target = Target::start(Cluster::builder(1).auth().settings(settings)).await;
+    let target = Target::start(Cluster::builder(1).auth().settings(SMALL_MEMORY)).await;
     let token = target.user("reader", &["shop/reader"]).await;
     target.cluster.client().kv().set("shop/large", vec![7; 200_000]).await.expect("written");
     let (method, request) = ("/quorate.kv.v1.KvService/Range".into(), "\n\nshop/large".into());
@@ -141,10 +139,11 @@ async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant(
     for _ in 0..3 {
         sockets.push(attack(&target.listener("client").port, HOME, &script, Some(&token)).await);
     }
-    eventually("reads to be refused", async || {
+    eventually("reads to lack memory", async || {
         let (_, text) = page(target.cluster.admin_address(1), "/metrics")?;
-        let refused = r#"method="Range",code="RESOURCE_EXHAUSTED"}"#;
-        text.lines().any(|line| line.contains(refused) && !line.ends_with(" 0")).then_some(())
+        // The node closes a stalled connection only once responses have waited in vain.
+        let closed = r#"reason="stalled"}"#;
+        text.lines().any(|line| line.contains(closed) && !line.ends_with(" 0")).then_some(())
     })
     .await;
     must("the tenant's watch", async { target.tenant().await?.is_served().await }).await;

@@ -423,7 +423,7 @@ impl Share {
     }
 
     /// Waits until the connection releases a part, or until it is time to look at the others.
-    async fn returned(&self) {
+    pub async fn returned(&self) {
         let returned = async {
             match self.usage() {
                 Some(usage) => usage.returned.notified().await,
@@ -471,7 +471,8 @@ impl Share {
     }
 
     /// What the connection has taken.
-    fn own(&self) -> usize {
+    #[must_use]
+    pub fn own(&self) -> usize {
         self.usage().map_or(0, |usage| usage.amount.load(Relaxed))
     }
 }

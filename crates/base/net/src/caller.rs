@@ -27,6 +27,8 @@ pub enum Resource {
     Open,
     /// The same, in the reserve for renewals and health checks.
     Reserved,
+    /// Calls in batches that may wait, until they are answered.
+    Batched,
     /// Bytes of the requests of reads and writes, until they are answered.
     Requests,
     /// Bytes of unsent responses, and of the messages that streams have received.
@@ -51,6 +53,7 @@ impl Resource {
         Self::Work,
         Self::Open,
         Self::Reserved,
+        Self::Batched,
         Self::Requests,
         Self::Bytes,
         Self::Queued,

@@ -39,6 +39,7 @@ pub struct ConnectionMemory {
     unread: Arc<Budget>,
     unauthenticated: Arc<Budget>,
     state: Arc<Budget>,
+    batched: Arc<Budget>,
     /// The pool for clients sets its maximum.
     pub(crate) connections: Arc<Budget>,
     is_enforced: AtomicBool,
@@ -56,6 +57,7 @@ impl ConnectionMemory {
             unread: Budget::new(Resource::Unread, buffer_bytes_max),
             unauthenticated: Budget::new(Resource::UnauthenticatedBytes, UNLIMITED),
             state: Budget::new(Resource::State, UNLIMITED),
+            batched: Budget::new(Resource::Batched, UNLIMITED),
             connections: Budget::new(Resource::Connections, UNLIMITED),
             is_enforced: AtomicBool::new(false),
         })
@@ -149,6 +151,12 @@ impl ConnectionMemory {
     #[must_use]
     pub fn state(&self, caller: &Caller) -> Share {
         self.state.of(Some(caller))
+    }
+
+    /// The count of the calls in a connection's batches that may wait.
+    #[must_use]
+    pub fn batched(&self, caller: &Caller) -> Share {
+        self.batched.of(Some(caller))
     }
 
     /// The bytes of all messages in buffers.

@@ -54,7 +54,7 @@ pub use change::Change;
 pub use documents::spring;
 pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerReads, PeerResponse};
-pub use limits::{budgets::Limits, tenants::Tenants};
+pub use limits::{budgets::Limits, overload::is_patient, tenants::Tenants};
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};

@@ -271,11 +271,14 @@ mod tests {
     #[tokio::test]
     async fn a_connection_waits_for_its_own_parts_and_delays_no_other() {
         let budget = Budget::new(Resource::Work, 128);
-        let (greedy, other) = (Caller::default(), Caller::default());
+        let greedy = Caller::default();
+        let other = Caller::default();
         let of = |caller| begin(budget.of(Some(caller)), 1);
         let mut held = Vec::from_iter(core::iter::from_fn(|| poll(&mut of(&greedy))));
         let mut next = of(&greedy);
-        assert!(held.len() == 24 && poll(&mut next).is_none() && poll(&mut of(&other)).is_some());
+        assert_eq!(held.len(), 24);
+        assert!(poll(&mut next).is_none());
+        assert!(poll(&mut of(&other)).is_some());
         held.pop();
         assert!(poll(&mut next).is_some());
     }

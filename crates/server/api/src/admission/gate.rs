@@ -23,7 +23,7 @@ use crate::{
     call::{AdmittedCall, Call},
     limits::{
         budgets::{Budgets, Limits, overloaded},
-        overload::{Demand, SHORT_TIMEOUT_MAX, Slot},
+        overload::{Demand, Slot, is_patient},
     },
     operation::{Class, Kind, Operation, Permission},
 };
@@ -102,7 +102,8 @@ impl Admission {
         {
             connection.admit_as_probe();
         }
-        if let Some(connection) = connection.as_ref().filter(|_| !kind.is_exempt())
+        if let Some(connection) = &connection
+            && !kind.is_exempt()
             && connection.is_budgeted()
             && let Err(full) = self.budgets.memory.admit(connection)
         {
@@ -124,7 +125,7 @@ impl Admission {
         let is_unproven = unproven.is_some();
         // A forwarded read was admitted by its first node.
         let is_reserved = operation.is_reserved() || matches!(principal, Principal::Forwarded(..));
-        let is_patient = is_reserved || timeout.is_none_or(|timeout| timeout > SHORT_TIMEOUT_MAX);
+        let is_patient = is_reserved || is_patient(timeout);
         let at = Instant::now();
         let deadline = Deadline::of(timeout, kind, at);
         let tenant = connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant);
@@ -341,7 +342,9 @@ impl Ticket {
         if self.deadline.is_some_and(|deadline| deadline.has_passed()) {
             return Err(deadline::passed());
         }
-        if let (Some(demand), None) = (self.demand, &self.slot) {
+        if let Some(demand) = self.demand
+            && self.slot.is_none()
+        {
             Box::pin(self.wait_for_slot(demand)).await?;
         }
         let Self { operation, deadline, mut slot, mut permit, drain, .. } = self;
@@ -370,7 +373,9 @@ impl Ticket {
                 None => work.await,
             }
         };
-        if let Some(slot) = slot.filter(|_| done.as_ref().is_ok_and(is_rejection)) {
+        if let Some(slot) = slot
+            && done.as_ref().is_ok_and(is_rejection)
+        {
             slot.ignore();
         }
         done

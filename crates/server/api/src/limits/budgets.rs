@@ -321,7 +321,8 @@ mod tests {
     #[test]
     fn a_connection_gets_a_quarter_of_the_open_calls_and_its_refusal_names_that() {
         let budgets = Budgets::new(&Limits::default(), Metrics::new());
-        let (watch, greedy) = (operation(Kind::Stream, Class::Keys), Caller::default());
+        let watch = operation(Kind::Stream, Class::Keys);
+        let greedy = Caller::default();
         let admit = |caller| budgets.admit(&watch, Some(caller), Tenant::UNLIMITED);
         let held = fill(&budgets, &watch, Some(&greedy));
         assert_eq!(held.len(), 32_768);

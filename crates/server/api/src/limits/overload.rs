@@ -22,7 +22,7 @@ use quorate_proto::{command::v1::Refusal, status::retry_delay};
 use quorate_types::{Duration, lock};
 
 /// A call with a longer deadline is patient: it waits for a slot.
-pub(crate) const SHORT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+const SHORT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The limit decreases if the calls take more than this part of their time, on average.
 const LOAD_MAX: f64 = 0.25;
@@ -73,6 +73,12 @@ impl BaselineLatency {
         // A concurrent sample may be lost, which an average tolerates.
         self.0.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
+}
+
+/// Whether a call with this timeout waits when the node is busy. Any other is refused at once.
+#[must_use]
+pub fn is_patient(timeout: Option<Duration>) -> bool {
+    timeout.is_none_or(|timeout| timeout > SHORT_TIMEOUT_MAX)
 }
 
 /// Whether a call ended because the node is unavailable or full. The latency of such a call says
@@ -266,7 +272,7 @@ mod tests {
             class,
             tenant: Tenant::UNLIMITED,
             is_reserved: class == Class::Sessions,
-            is_patient: timeout > SHORT_TIMEOUT_MAX,
+            is_patient: is_patient(Some(timeout)),
             deadline: Some(Instant::now() + timeout),
         }
     }
@@ -344,7 +350,8 @@ mod tests {
         let of = |tenant| fill(&overload, Demand { tenant, ..demand(Class::Keys, MS) }, usize::MAX);
         let greedy = of(shop);
         assert!(!overload.has_space_for_list(shop) && overload.has_space_for_list(bank));
-        let (of_bank, of_administrators) = (of(bank), of(Tenant::UNLIMITED));
+        let of_bank = of(bank);
+        let of_administrators = of(Tenant::UNLIMITED);
         assert_eq!([greedy.len(), of_bank.len(), of_administrators.len()], [170, 103, 47]);
     }
 }

@@ -1,15 +1,18 @@
 //! One stream: it reads batches, starts their calls, and sends the answers that are ready.
 //!
 //! It is the body of its own response. So it reads no more calls while its client reads no answers.
+//! Nor does it while its connection has many calls that may wait: the next ones wait unread.
 
 use std::{
     convert::Infallible,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
-use futures_util::{Stream, StreamExt as _, stream::FuturesUnordered};
+use futures_util::{
+    FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream::FuturesUnordered,
+};
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -17,7 +20,7 @@ use super::{
     calls::{Origin, answer},
     outbox::Outbox,
 };
-use quorate_api::{Api, Refusal, Updates};
+use quorate_api::{Api, Refusal, Updates, is_patient};
 use quorate_listener::{Pacing, Responses, parts, streamed};
 use quorate_net::{Share, call_bytes};
 use quorate_proto::{
@@ -33,6 +36,10 @@ const TASK_CALLS_MAX: usize = 32;
 
 /// After this many calls and requests, the stream lets other tasks run.
 const TURN_CALLS_MAX: usize = 512;
+
+/// No batch of a connection is read while it has so many patient calls. Other calls do not count: they
+/// never wait, and a node must read them to refuse them.
+const PATIENT_CALLS_MAX: usize = 2_048;
 
 /// Implements the service.
 #[derive(Debug)]
@@ -54,6 +61,8 @@ impl BatchService for Batches {
             tasks: JoinSet::new(),
             outbox: Arc::new(Outbox::new(memory.bytes(Some(&origin.connection)))),
             state: memory.state(&origin.connection),
+            patient: memory.batched(&origin.connection),
+            pause: None,
             api: Arc::clone(&self.0),
             origin,
         };
@@ -73,6 +82,10 @@ struct Exchange {
     outbox: Arc<Outbox>,
     /// Counts the memory of open calls.
     state: Share,
+    /// Counts the patient calls of the connection.
+    patient: Share,
+    /// Ends when some of those are answered.
+    pause: Option<BoxFuture<'static, ()>>,
 }
 
 enum Input {
@@ -130,6 +143,14 @@ impl Exchange {
                 context.waker().wake_by_ref();
                 break;
             }
+            if self.patient.own() >= PATIENT_CALLS_MAX {
+                let patient = self.patient.clone();
+                let returned = async move { patient.returned().await };
+                ready!(self.pause.get_or_insert_with(|| returned.boxed()).poll_unpin(context));
+                self.pause = None;
+                continue;
+            }
+            self.pause = None;
             let Poll::Ready(next) = requests.poll_next_unpin(context) else { break };
             let Some(ExchangeRequest { calls }) = next.transpose()? else {
                 return Poll::Ready(Ok(()));
@@ -162,12 +183,15 @@ impl Exchange {
 
     fn start(&mut self, calls: &[Call]) {
         let state = self.state.count(calls.iter().map(|call| call_bytes(&call.method)).sum());
+        let timeouts = calls.iter().map(|call| call.timeout.and_then(|time| time.try_into().ok()));
+        let patient = self.patient.count(timeouts.filter(|timeout| is_patient(*timeout)).count());
         let begun = Vec::from_iter(calls.iter().map(|call| (call.id, self.origin.begin(call))));
         let outbox = Arc::clone(&self.outbox);
         self.tasks.spawn(async move {
             let calls = begun.into_iter().map(|(id, response)| answer(id, response, &outbox));
             FuturesUnordered::from_iter(calls).collect::<()>().await;
             drop(state);
+            drop(patient);
         });
     }
 }

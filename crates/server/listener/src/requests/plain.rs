@@ -100,7 +100,10 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
         if bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
-        if let (None, Some(size)) = (&held, announced.filter(|_| bytes > Memory::UNCOUNTED_MAX)) {
+        if let Some(size) = announced
+            && held.is_none()
+            && bytes > Memory::UNCOUNTED_MAX
+        {
             held = memory.reserve_request(bytes, size).await?;
         }
         if bytes > held.as_ref().map_or(Memory::UNCOUNTED_MAX, Permit::amount) {
