@@ -132,7 +132,9 @@ struct Roster {
 impl Roster {
     async fn read(context: &Context) -> Self {
         let cluster = context.client.cluster();
-        let discovery = context.client.discovery();
+        // A full node refuses this call, and the status must not wait long for one column.
+        let within = context.client.timeout().min(Duration::from_secs(3));
+        let discovery = context.client.with_timeout(within).discovery();
         let nodes =
             ResolveRequest { service: NODE_SERVICE.into(), stale: true, ..Default::default() };
         let (list, nodes) = tokio::join!(
