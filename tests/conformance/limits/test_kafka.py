@@ -20,7 +20,9 @@ class LargeGroup(unittest.TestCase):
             created.result()
         settings = {"bootstrap.servers": cluster.servers, "log_level": 3}
         producer = Producer(settings)
-        consumers = [Consumer(settings | {"group.id": "sink", "auto.offset.reset": "earliest"}) for _ in range(CONSUMERS)]
+        # The default assignors, in the other order: `range` would give all topics of one partition to one consumer.
+        group = {"group.id": "sink", "auto.offset.reset": "earliest", "partition.assignment.strategy": "roundrobin,range"}
+        consumers = [Consumer(settings | group) for _ in range(CONSUMERS)]
         for consumer in consumers:
             self.addCleanup(consumer.close)
             consumer.subscribe(["^production[.].*"])
