@@ -262,7 +262,7 @@ async fn renew_sessions(number: usize, channel: Channel, leases: Arc<Leases>) {
             match client.open_session(request).await {
                 Ok(opened) => {
                     let session_id = opened.into_inner().session_id;
-                    sessions.push(session::KeepAliveRequest { session_id });
+                    sessions.push(session::KeepAliveRequest { session_id, ..Default::default() });
                     leases.opened.fetch_add(1, Relaxed);
                 }
                 Err(status) => {

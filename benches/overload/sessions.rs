@@ -132,7 +132,7 @@ async fn keep_session(
         let is_last = stop.is_cancelled();
         let asking = IntervalStream::new(tokio::time::interval(RENEWAL));
         let asking = asking.take(if is_last { 1 } else { usize::MAX });
-        let requests = asking.map(move |_| KeepAliveRequest { session_id });
+        let requests = asking.map(move |_| KeepAliveRequest { session_id, ..Default::default() });
         let renewing = async {
             let mut answers = client.keep_alive(requests).await?.into_inner();
             while answers.message().await?.is_some() {

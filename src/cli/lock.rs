@@ -8,11 +8,12 @@ mod once;
 use std::{convert::Infallible, ffi::OsString, future::Future};
 
 use clap::{Args, Subcommand};
-use tokio::time::sleep;
+use nix::sys::signal::Signal;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::{
     Error,
-    child::{Ending, Job, Setup, Watchdog, check_program, grace},
+    child::{Ending, Job, Setup, Signals, Watchdog, check_program, grace},
     common::{NameOrPrefix, Prefix, parse_duration, whoami},
     context::Context,
     output::{
@@ -29,6 +30,9 @@ use quorate_types::Duration;
 
 /// Shells report a death by a signal as this plus the signal's number.
 const SIGNAL_EXIT_BASE: u8 = 128;
+
+/// How long an interrupted command tries to leave the queue.
+const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// After this time without a grant, a user at a terminal sees a message.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -230,26 +234,42 @@ async fn acquire(
     let client = if wait.0.is_none() { context.waiting_client()? } else { context.client.clone() };
     let locks = client.locks();
     if command.is_empty() {
-        let grant = granted(&locks, &request, locks.acquire(request.clone())).await?;
-        context.show.answer(&grant, grant_table)?;
-        return Ok(0);
+        return match granted(&locks, &request, locks.acquire(request.clone())).await? {
+            Waited::Granted(grant) => context.show.answer(&grant, grant_table).map(|()| 0),
+            Waited::Interrupted(code) => Ok(code),
+        };
     }
     let watchdog = Watchdog::start(Setup::default())?;
-    let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
+    let guard = match granted(&locks, &request, locks.acquire_guard(request.clone())).await? {
+        Waited::Granted(guard) => guard,
+        Waited::Interrupted(code) => return Ok(code),
+    };
     let has_delay = lock_delay.is_some_and(|delay| !delay.is_zero());
     run_while_held(guard, ttl, has_delay, watchdog, &command, may_have_run).await
 }
 
-/// Waits for the grant, and shows the position in the queue at a terminal if that takes long.
+/// How the wait for a lock has ended.
+enum Waited<T> {
+    Granted(T),
+    /// A signal has ended it. This is the exit code.
+    Interrupted(u8),
+}
+
+/// Waits for the grant, and shows the position in the queue at a terminal if that takes long. After a signal, it
+/// leaves the queue: a place outlasts the process.
 async fn granted<T>(
     locks: &client::Locks,
     request: &AcquireRequest,
     grant: impl Future<Output = Result<T, client::Error>>,
-) -> Result<T, Error> {
-    tokio::select! {
-        grant = grant => Ok(grant?),
+) -> Result<Waited<T>, Error> {
+    let mut signals = Signals::of(&[Signal::SIGINT, Signal::SIGTERM])?;
+    let signal = tokio::select! {
+        grant = grant => return Ok(Waited::Granted(grant?)),
+        signal = signals.next() => signal,
         never = show_position(locks, request), if stderr_is_terminal() => match never {},
-    }
+    };
+    let _too_late = timeout(WITHDRAWAL_TIME_MAX, locks.withdrawn(&request.name)).await;
+    Ok(Waited::Interrupted(SIGNAL_EXIT_BASE + signal as u8))
 }
 
 async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infallible {

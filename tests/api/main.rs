@@ -10,6 +10,7 @@ mod cases;
 mod batch;
 mod child;
 mod cli;
+mod clients;
 mod command_line;
 mod config;
 mod deletions;

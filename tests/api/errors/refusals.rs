@@ -244,6 +244,7 @@ async fn a_request_id_belongs_to_one_request(cluster: &mut Cluster) {
             name: "x".to_owned(),
             fencing_token: 1,
             request_id: request_id.clone(),
+            ..Default::default()
         };
         let answer = node.lock.release(other).await;
         refused("release", answer, Code::InvalidArgument, "REQUEST_ID_REUSED");

@@ -68,7 +68,8 @@ async fn a_session_that_is_gone_leaves_the_others_on_its_stream_alive() {
     let mut node = Node::of(&cluster, 1).await;
     let opened = node.session.open_session(OpenSessionRequest::default()).await.expect("opened");
     let alive = opened.into_inner().session_id;
-    let renewals = [alive, 9_999_999, alive].map(|session_id| KeepAliveRequest { session_id });
+    let renewals = [alive, 9_999_999, alive]
+        .map(|session_id| KeepAliveRequest { session_id, ..Default::default() });
     let answers = node.session.keep_alive(tokio_stream::iter(renewals)).await.expect("a stream");
     let mut answers = answers.into_inner();
     let mut reported = Vec::new();
@@ -126,7 +127,7 @@ async fn only_the_nodes_change_the_instances_of_their_service() {
     refused("close", answer, Code::NotFound, "SESSION_NOT_FOUND");
     let bound = AcquireRequest { name: "x".to_owned(), session_id, ..Default::default() };
     refused("acquire", node.lock.acquire(bound).await, Code::NotFound, "SESSION_NOT_FOUND");
-    let renewal = tokio_stream::once(KeepAliveRequest { session_id });
+    let renewal = tokio_stream::once(KeepAliveRequest { session_id, ..Default::default() });
     let mut answers = node.session.keep_alive(renewal).await.expect("a stream").into_inner();
     assert!(answers.message().await.expect("an answer").is_some_and(|answer| answer.expired));
 

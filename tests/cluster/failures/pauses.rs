@@ -219,7 +219,7 @@ fn value(answer: &RangeResponse) -> String {
 }
 
 async fn renew(there: &Channel, session_id: u64) -> Result<KeepAliveResponse, Status> {
-    let requests = tokio_stream::once(KeepAliveRequest { session_id });
+    let requests = tokio_stream::once(KeepAliveRequest { session_id, ..Default::default() });
     let mut client = SessionServiceClient::new(there.clone());
     let answer = client.keep_alive(requests).await?.into_inner().message().await?;
     answer.ok_or_else(|| Status::unavailable("the stream ended"))

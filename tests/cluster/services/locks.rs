@@ -40,6 +40,9 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 /// The time limit for removing a cancelled waiter from the queue; ten times what it takes.
 const PROMPT: Duration = Duration::from_secs(5);
 
+/// How long a waiter that keeps its place outlasts its last call.
+const WAITING_TTL: Duration = Duration::from_secs(10);
+
 #[tokio::test]
 async fn the_lock_of_a_killed_holder_is_handed_over_with_a_larger_token() {
     let cluster = Cluster::processes(PROGRAM, 3).await;
@@ -142,11 +145,11 @@ async fn a_waiter_that_disconnects_leaves_the_line_at_once(cluster: &Cluster) {
         waiter.abort();
         timeout(PROMPT, line(&client, 0)).await.expect("the waiter is still queued");
     }
-    // A killed process sends nothing, but its connection closes.
+    // The command line asks to keep its place, so a killed one leaves with its session.
     let waiter = acquire_process(&cluster.endpoints(), LONG_TTL);
     line(&client, 1).await;
     waiter.kill();
-    timeout(PROMPT, line(&client, 0)).await.expect("the waiter is still queued");
+    timeout(WAITING_TTL + PROMPT, line(&client, 0)).await.expect("the waiter is still queued");
 
     let holder = describe(&client).await.holder.expect("nothing else changed");
     assert_eq!(holder.fencing_token, grant.fencing_token);

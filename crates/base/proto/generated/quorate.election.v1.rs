@@ -56,6 +56,9 @@ pub struct CampaignRequest {
     /// Makes retries safe; as in lock.v1.AcquireRequest.
     #[prost(string, tag = "8")]
     pub request_id: ::prost::alloc::string::String,
+    /// The candidate outlasts its call; as in lock.v1.AcquireRequest.
+    #[prost(bool, tag = "9")]
+    pub keep_place: bool,
 }
 impl ::prost::Name for CampaignRequest {
     const NAME: &'static str = "CampaignRequest";
@@ -185,6 +188,9 @@ pub struct ResignRequest {
     /// Makes retries safe; as in lock.v1.AcquireRequest.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// In place of `fencing_token`: withdraws the Campaign with this UUID; as in lock.v1.ReleaseRequest.
+    #[prost(string, tag = "4")]
+    pub campaign_request_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ResignRequest {
     const NAME: &'static str = "ResignRequest";
@@ -387,8 +393,8 @@ pub mod election_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-        /// are those of LockService/Acquire.
+        /// Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+        /// has set `keep_place`. The errors are those of LockService/Acquire.
         pub async fn campaign(
             &mut self,
             request: impl tonic::IntoRequest<super::CampaignRequest>,
@@ -556,8 +562,8 @@ pub mod election_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ElectionServiceServer.
     #[async_trait]
     pub trait ElectionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-        /// are those of LockService/Acquire.
+        /// Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+        /// has set `keep_place`. The errors are those of LockService/Acquire.
         async fn campaign(
             &self,
             request: tonic::Request<super::CampaignRequest>,

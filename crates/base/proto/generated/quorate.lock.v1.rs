@@ -37,6 +37,12 @@ pub struct AcquireRequest {
     /// A text that the holder publishes, such as its address; at most 1,024 bytes.
     #[prost(string, tag = "10")]
     pub value: ::prost::alloc::string::String,
+    /// The end of the call, as when a proxy cuts it, revokes neither the place in the queue nor a
+    /// grant. They last as long as their session. Return with the same `request_id`, or leave with
+    /// `acquire_request_id` of Release. A node renews the session while a call waits; without
+    /// `session_id`, it lasts for 7 to 10 s after the call. Needs a UUID in `request_id`.
+    #[prost(bool, tag = "11")]
+    pub keep_place: bool,
 }
 impl ::prost::Name for AcquireRequest {
     const NAME: &'static str = "AcquireRequest";
@@ -135,6 +141,10 @@ pub struct ReleaseRequest {
     /// Makes retries safe; as in AcquireRequest.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// In place of `fencing_token`: withdraws the caller's Acquire with this UUID. That loses its place
+    /// in the queue or its grant, and is refused if it arrives later. Succeeds also if it has neither.
+    #[prost(string, tag = "4")]
+    pub acquire_request_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ReleaseRequest {
     const NAME: &'static str = "ReleaseRequest";
@@ -657,7 +667,8 @@ pub mod lock_service_client {
             self
         }
         /// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-        /// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+        /// the waiter from the queue, unless it has set `keep_place`.
+        /// Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
         /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
         /// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
         /// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
@@ -850,7 +861,8 @@ pub mod lock_service_server {
     #[async_trait]
     pub trait LockService: std::marker::Send + std::marker::Sync + 'static {
         /// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-        /// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+        /// the waiter from the queue, unless it has set `keep_place`.
+        /// Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
         /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
         /// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
         /// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which

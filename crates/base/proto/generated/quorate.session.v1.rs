@@ -49,12 +49,18 @@ impl ::prost::Name for OpenSessionResponse {
         "/quorate.session.v1.OpenSessionResponse".into()
     }
 }
-/// Renews one session.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// Renews one session, lock or instance. Set one of the fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepAliveRequest {
     /// The session to renew.
     #[prost(uint64, tag = "1")]
     pub session_id: u64,
+    /// Renews a lock or a leadership, as LockService/Renew does.
+    #[prost(message, optional, tag = "2")]
+    pub lock: ::core::option::Option<super::super::lock::v1::RenewRequest>,
+    /// Renews an instance, as DiscoveryService/Renew does.
+    #[prost(message, optional, tag = "3")]
+    pub instance: ::core::option::Option<super::super::discovery::v1::RenewRequest>,
 }
 impl ::prost::Name for KeepAliveRequest {
     const NAME: &'static str = "KeepAliveRequest";
@@ -67,7 +73,7 @@ impl ::prost::Name for KeepAliveRequest {
     }
 }
 /// The response to one renewal.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepAliveResponse {
     /// The session of the request.
     #[prost(uint64, tag = "1")]
@@ -77,9 +83,12 @@ pub struct KeepAliveResponse {
     #[prost(message, optional, tag = "2")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// Whether the session has ended: it expired, was closed or never existed. Everything bound to it
-    /// is released, as described above.
+    /// is released, as described above. For a lock or an instance: whether its renewal was refused.
     #[prost(bool, tag = "3")]
     pub expired: bool,
+    /// Why nothing was renewed; present if `expired` is set.
+    #[prost(message, optional, tag = "4")]
+    pub error: ::core::option::Option<RenewalError>,
 }
 impl ::prost::Name for KeepAliveResponse {
     const NAME: &'static str = "KeepAliveResponse";
@@ -89,6 +98,29 @@ impl ::prost::Name for KeepAliveResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.session.v1.KeepAliveResponse".into()
+    }
+}
+/// The error with which a call for this renewal alone would have ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewalError {
+    /// The status code of gRPC.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    /// The reason, such as `WRONG_FENCING_TOKEN`.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// A description for a person.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RenewalError {
+    const NAME: &'static str = "RenewalError";
+    const PACKAGE: &'static str = "quorate.session.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.session.v1.RenewalError".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.session.v1.RenewalError".into()
     }
 }
 /// Closes a session.
@@ -493,10 +525,10 @@ pub mod session_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-        /// each renewal before the response. If a session does not exist, its response has `expired` set,
-        /// and the other sessions on the stream are still renewed. The stream ends with an error only if
-        /// this node cannot renew any session: continue at another node.
+        /// Renews sessions, locks and instances, with one response per request, in the order of the
+        /// requests. A quorum confirms each renewal before the response. If one is refused, its response
+        /// has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+        /// if a request is malformed, or if this node cannot renew anything: continue at another node.
         pub async fn keep_alive(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::KeepAliveRequest>,
@@ -629,10 +661,10 @@ pub mod session_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-        /// each renewal before the response. If a session does not exist, its response has `expired` set,
-        /// and the other sessions on the stream are still renewed. The stream ends with an error only if
-        /// this node cannot renew any session: continue at another node.
+        /// Renews sessions, locks and instances, with one response per request, in the order of the
+        /// requests. A quorum confirms each renewal before the response. If one is refused, its response
+        /// has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+        /// if a request is malformed, or if this node cannot renew anything: continue at another node.
         async fn keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::KeepAliveRequest>>,

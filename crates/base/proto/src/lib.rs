@@ -37,6 +37,10 @@ pub use unary::{Effect, Method, Unary};
 /// responding node knows no leader.
 pub const LEADER_KEY: &str = "quorate-leader";
 
+/// The metadata key of a refusal's reason, such as `LOCK_HELD`, for clients that cannot decode the details
+/// of a status.
+pub const REASON_KEY: &str = "quorate-reason";
+
 /// The metadata key that keeps a request out of the samples of `ClusterService.Observe`. It is still
 /// counted.
 pub const UNSAMPLED_KEY: &str = "quorate-unsampled";

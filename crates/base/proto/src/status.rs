@@ -139,7 +139,10 @@ pub fn from_refusal(refusal: Refusal) -> Status {
         details.set_retry_info(Some(delay));
     }
     let message = shortened(refusal.message, MESSAGE_BYTES_MAX);
-    Status::with_error_details(code(reason), message, details)
+    let mut status = Status::with_error_details(code(reason), message, details);
+    let name = tonic::metadata::MetadataValue::from_static(reason_name(reason));
+    status.metadata_mut().insert(crate::REASON_KEY, name);
+    status
 }
 
 impl From<Refusal> for Status {

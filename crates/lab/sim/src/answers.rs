@@ -92,9 +92,12 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
         Call::Contend { lock, step, fencing_token } => {
             contention(lock, step, fencing_token, request_id)
         }
-        Call::Release { lock, fencing_token } => {
-            Op::Release(ReleaseRequest { name: lock, fencing_token, request_id })
-        }
+        Call::Release { lock, fencing_token } => Op::Release(ReleaseRequest {
+            name: lock,
+            fencing_token,
+            request_id,
+            ..Default::default()
+        }),
         Call::Register { service, instance, ttl_ms } => Op::Register(RegisterRequest {
             service,
             instance_id: instance,
@@ -351,7 +354,9 @@ fn contention(name: String, step: Contention, fencing_token: u64, request_id: St
             request_id,
             ..AcquireRequest::default()
         }),
-        Contention::Release => Op::Release(ReleaseRequest { name, fencing_token, request_id }),
+        Contention::Release => {
+            Op::Release(ReleaseRequest { name, fencing_token, request_id, ..Default::default() })
+        }
         Contention::Proclaim => Op::Proclaim(ProclaimRequest {
             name: name.trim_start_matches(ELECTION_PREFIX).to_owned(),
             fencing_token,

@@ -10,13 +10,12 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 use crate::{
     Client, Error, Tls,
     client::{
-        RegistryWatch,
-        batch::Batching,
-        bounded,
+        RegistryWatch, bounded,
         credential::{Connector, Credential, Source},
         request_ids::RequestIds,
         retries::{self, Retries},
         router::Router,
+        spare::Spreading,
         stack::{Settings, Stack},
     },
     discovery::registry::follow_registry,
@@ -292,7 +291,7 @@ impl ClientBuilder {
     /// leave together, and none waits for a timer. Each keeps its deadline, retries and outcome.
     /// Default `true`. Disable it if a proxy must see each call.
     ///
-    /// Unary RPCs still carry renewals, ranges of keys, long lists, calls that wait, requests above
+    /// Unary RPCs still carry ranges of keys, long lists, calls that wait, requests above
     /// 16 KiB, and calls with metadata of your own. If you drop
     /// a call that has left in a batch, the node may still work on it until its deadline.
     ///
@@ -416,7 +415,7 @@ impl ClientBuilder {
         if let Some(config) = tls {
             connect = connect.tls(config);
         }
-        let connect = Batching(connect);
+        let connect = Spreading(connect);
         let credential = self.token.map(Credential::new).transpose()?.map(Arc::new);
         let balance = if credential.is_some() || has_tls {
             let connect = Connector { inner: connect, credential: credential.clone(), has_tls };
@@ -447,6 +446,7 @@ impl ClientBuilder {
             retries,
             ids,
             stack,
+            renewals: Arc::default(),
             withdrawals: Arc::default(),
             history: Arc::default(),
             checks_history: true,

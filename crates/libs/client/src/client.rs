@@ -5,10 +5,12 @@
 pub(crate) mod batch;
 pub(crate) mod credential;
 pub(crate) mod history;
+pub(crate) mod renewals;
 pub(crate) mod request_ids;
 pub(crate) mod retries;
 pub(crate) mod router;
 mod shown;
+pub(crate) mod spare;
 pub(crate) mod stack;
 mod withdrawals;
 
@@ -27,6 +29,7 @@ use crate::{
     client::{
         credential::Credential,
         history::History,
+        renewals::Renewals,
         request_ids::RequestIds,
         retries::{Retries, RetryStats},
         router::Router,
@@ -55,6 +58,8 @@ pub struct Client {
     pub(super) retries: Arc<Retries>,
     pub(super) ids: Arc<RequestIds>,
     pub(super) stack: Arc<Stack>,
+    /// Clones share it unless they have other nodes or other interceptors.
+    pub(super) renewals: Arc<Renewals>,
     pub(super) withdrawals: Arc<Withdrawals>,
     pub(super) history: Arc<History>,
     /// Whether requests name the clusters that their versions and positions come from.
@@ -81,7 +86,8 @@ impl Client {
     /// metadata, in place of others with the same keys.
     ///
     /// The entries are in every attempt of a call, in streams whenever they are opened, and in the
-    /// renewals of guards. The background watch of the registered nodes has only the entries of
+    /// renewals of guards, for which the new client opens a stream of its own. The background watch of the
+    /// registered nodes has only the entries of
     /// [`ClientBuilder::metadata`](crate::ClientBuilder::metadata).
     ///
     /// ```
@@ -99,7 +105,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_metadata(&self, metadata: MetadataMap) -> Self {
-        Self { interceptors: self.interceptors.clone().metadata(metadata), ..self.clone() }
+        self.intercepted(self.interceptors.clone().metadata(metadata))
     }
 
     /// The same client with the same connections, whose requests pass this interceptor, as
@@ -110,7 +116,11 @@ impl Client {
         &self,
         interceptor: impl Interceptor + Clone + Send + Sync + 'static,
     ) -> Self {
-        Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
+        self.intercepted(self.interceptors.clone().with(interceptor))
+    }
+
+    fn intercepted(&self, interceptors: Interceptors) -> Self {
+        Self { interceptors, renewals: Arc::default(), ..self.clone() }
     }
 
     /// The id of the cluster that this client's numbers come from; `None` before the first response.
@@ -188,26 +198,23 @@ impl Client {
             following: None,
             retries: Arc::new(Retries::new(None)),
             stack: Arc::new(Stack::without_retries()),
+            renewals: Arc::default(),
             ..self.clone()
         })
     }
 
-    /// The same client for renewals. These are few and must not be delayed, so no budget, limit or
-    /// breaker applies to them.
-    pub(super) fn for_renewals(&self) -> Self {
+    /// The same client for the calls that guards make in the background. These must not be delayed, so no
+    /// budget, limit or breaker applies to them.
+    pub(super) fn for_guards(&self) -> Self {
         let retries = Arc::new(Retries::new(None));
-        let stack = Arc::new(self.stack.for_renewals());
+        let stack = Arc::new(self.stack.for_guards());
         Self { retries, stack, ..self.clone() }
     }
 
     /// The same client for releases that no caller waits for. They outlast an outage as streams do,
     /// because what belongs to a session does not expire by itself.
     pub(super) fn for_cleanup(&self) -> Self {
-        self.for_renewals().with_timeout(self.timeout.max(self.reconnect_timeout))
-    }
-
-    pub(super) fn for_release(&self, is_awaited: bool) -> Self {
-        if is_awaited { self.clone() } else { self.for_cleanup() }
+        self.for_guards().with_timeout(self.timeout.max(self.reconnect_timeout))
     }
 
     /// Statistics about the retries of this client and its clones.

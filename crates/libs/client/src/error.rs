@@ -17,6 +17,7 @@ use quorate_balance::NotConnected;
 use quorate_net::Fault;
 use quorate_proto::{
     command::v1::Reason,
+    session::v1::RenewalError,
     status::{
         ERROR_DOMAIN, Finality, finality, is_fault, reason_name, reason_of,
         settles_earlier_attempts,
@@ -154,6 +155,11 @@ impl Error {
         }
     }
 
+    /// Whether the same request may succeed later.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.is_transient() || self.is_outage() || self.awaits_token
+    }
+
     /// Whether a node failed instead of refusing: it, or a proxy before it, is broken. Other nodes
     /// may work.
     pub(crate) fn is_fault(&self) -> bool {
@@ -179,6 +185,11 @@ impl Error {
     /// An invalid request, detected before it was sent.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, message.into(), Certainty::Refused)
+    }
+
+    /// The refusal of one renewal on a stream.
+    pub(crate) fn of_renewal(RenewalError { code, reason, message }: RenewalError) -> Self {
+        Self { reason, ..Self::new(code.into(), message, Certainty::Refused) }
     }
 
     /// No endpoints are known.

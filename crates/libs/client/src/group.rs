@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::{Client, Error};
+use crate::{Client, Error, Reason};
 use interrupted::Interrupted;
 use quorate_proto::group::v1::{
     Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery,
@@ -81,6 +81,32 @@ impl Groups {
     /// with an unknown outcome; UNAVAILABLE if nothing was proposed.
     pub async fn create(&self, request: impl Into<CreateRequest>) -> Result<CreateResponse, Error> {
         self.client.call::<CreateRequest>(request.into()).await
+    }
+
+    /// Creates a group, or gives an existing one the request's `ack_timeout` and `max_attempts`. Call it at
+    /// each start of a worker. The group keeps its position, and the settings that the request omits.
+    ///
+    /// Not cancel-safe, like [`Groups::create`]; repeating it is harmless.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if the group has another stream, other filters or another strategy; PERMISSION_DENIED if a
+    /// setting differs and the user may not administer the group; otherwise as [`Groups::create`].
+    pub async fn declare(&self, request: impl Into<CreateRequest>) -> Result<(), Error> {
+        let mut request: CreateRequest = request.into();
+        match self.create(request.clone()).await {
+            Err(error) if error.reason() == Some(Reason::GroupExists) => {}
+            result => return result.map(drop),
+        }
+        let group = request.group.get_or_insert_default();
+        let update = UpdateRequest {
+            group: group.name.clone(),
+            ack_timeout: group.ack_timeout.take(),
+            max_attempts: std::mem::take(&mut group.max_attempts),
+            ..Default::default()
+        };
+        // Without those two, it fails if the group differs in anything else.
+        self.create(request).await?;
+        self.update(update).await.map(drop)
     }
 
     /// The settings and the progress of a group.

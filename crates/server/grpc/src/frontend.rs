@@ -8,6 +8,7 @@ use tower::ServiceExt as _;
 
 use crate::{
     batch::{Batches, Origin},
+    early_headers::with_early_headers,
     methods::{self, METHODS},
     services::{Translator, reflection},
 };
@@ -18,18 +19,19 @@ use quorate_listener::{
 };
 use quorate_net::Caller;
 use quorate_proto::{
+    Unary as _,
     auth::v1::auth_service_server::AuthServiceServer,
     batch::v1::{ExchangeRequest, batch_service_server::BatchServiceServer},
     batching::REQUEST_BYTES_MAX,
     cluster::v1::cluster_service_server::ClusterServiceServer,
     config::v1::config_service_server::ConfigServiceServer,
     discovery::v1::discovery_service_server::DiscoveryServiceServer,
-    election::v1::election_service_server::ElectionServiceServer,
+    election::v1::{CampaignRequest, election_service_server::ElectionServiceServer},
     event::v1::event_service_server::EventServiceServer,
     group::v1::group_service_server::GroupServiceServer,
     kv::v1::kv_service_server::KvServiceServer,
     lab::v1::lab_service_server::{self, LabService, LabServiceServer},
-    lock::v1::lock_service_server::LockServiceServer,
+    lock::v1::{AcquireRequest, lock_service_server::LockServiceServer},
     session::v1::session_service_server::SessionServiceServer,
     shard::v1::shard_service_server::ShardServiceServer,
     sql::v1::sql_service_server::SqlServiceServer,
@@ -99,7 +101,10 @@ impl Handler for Frontend {
             let origin = Origin::new(&self.requests, &connection, request.headers());
             request.extensions_mut().insert(origin);
         }
-        self.requests.call(connection, request)
+        let is_for_lock = [AcquireRequest::METHOD.path, CampaignRequest::METHOD.path]
+            .contains(&request.uri().path());
+        let call = self.requests.call(connection, request);
+        if is_for_lock { with_early_headers(call) } else { call }
     }
 }
 

@@ -4,6 +4,7 @@
 //! Nothing here decides whether a call is served, or reaches the replica.
 
 mod batch;
+mod early_headers;
 mod frontend;
 mod methods;
 mod services;

@@ -3,6 +3,7 @@
 mod adapters;
 mod backup;
 mod builder;
+mod environment;
 mod members;
 
 pub use builder::ClusterBuilder;

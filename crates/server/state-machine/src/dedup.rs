@@ -253,6 +253,21 @@ pub(crate) fn remember(
     }
 }
 
+/// Uses up a UUID of the caller, unless it is remembered already. A request that arrives with it later is
+/// refused, like any that reuses an id.
+pub(crate) fn spend(
+    buffer: &mut WriteBuffer<'_>,
+    request_id: &str,
+    outcome: &Outcome,
+) -> Result<(), StoreError> {
+    let Ok(RequestId::Uuid(uuid)) = RequestId::parse(request_id) else { return Ok(()) };
+    let requester = buffer.requester();
+    if buffer.requests.number(uuid, requester.user).is_some() {
+        return Ok(());
+    }
+    remember(buffer, (requester, request_id), 0, outcome)
+}
+
 /// The outcome to record for retries: the original, or a note that it was too large to keep.
 fn retry_outcome(
     buffer: &WriteBuffer<'_>,

@@ -127,7 +127,9 @@ type CampaignRequest struct {
 	// How long there is no leader after this one has expired or was removed; 0 (default) to 60 s.
 	LockDelay *durationpb.Duration `protobuf:"bytes,7,opt,name=lock_delay,json=lockDelay,proto3" json:"lock_delay,omitempty"`
 	// Makes retries safe; as in lock.v1.AcquireRequest.
-	RequestId     string `protobuf:"bytes,8,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,8,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The candidate outlasts its call; as in lock.v1.AcquireRequest.
+	KeepPlace     bool `protobuf:"varint,9,opt,name=keep_place,json=keepPlace,proto3" json:"keep_place,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -216,6 +218,13 @@ func (x *CampaignRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *CampaignRequest) GetKeepPlace() bool {
+	if x != nil {
+		return x.KeepPlace
+	}
+	return false
 }
 
 // The caller is the leader.
@@ -519,9 +528,11 @@ type ResignRequest struct {
 	// The token of the leadership.
 	FencingToken uint64 `protobuf:"varint,2,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
 	// Makes retries safe; as in lock.v1.AcquireRequest.
-	RequestId     string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// In place of `fencing_token`: withdraws the Campaign with this UUID; as in lock.v1.ReleaseRequest.
+	CampaignRequestId string `protobuf:"bytes,4,opt,name=campaign_request_id,json=campaignRequestId,proto3" json:"campaign_request_id,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ResignRequest) Reset() {
@@ -571,6 +582,13 @@ func (x *ResignRequest) GetFencingToken() uint64 {
 func (x *ResignRequest) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
+	}
+	return ""
+}
+
+func (x *ResignRequest) GetCampaignRequestId() string {
+	if x != nil {
+		return x.CampaignRequestId
 	}
 	return ""
 }
@@ -844,7 +862,7 @@ const file_quorate_election_v1_election_proto_rawDesc = "" +
 	"\n" +
 	"session_id\x18\x04 \x01(\x04R\tsessionId\x129\n" +
 	"\n" +
-	"elect_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\telectTime\"\xab\x02\n" +
+	"elect_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\telectTime\"\xca\x02\n" +
 	"\x0fCampaignRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12+\n" +
@@ -856,7 +874,9 @@ const file_quorate_election_v1_election_proto_rawDesc = "" +
 	"\n" +
 	"lock_delay\x18\a \x01(\v2\x19.google.protobuf.DurationR\tlockDelay\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\b \x01(\tR\trequestIdJ\x04\b\x0f\x10\x10\"\x97\x01\n" +
+	"request_id\x18\b \x01(\tR\trequestId\x12\x1d\n" +
+	"\n" +
+	"keep_place\x18\t \x01(\bR\tkeepPlaceJ\x04\b\x0f\x10\x10\"\x97\x01\n" +
 	"\x10CampaignResponse\x12#\n" +
 	"\rfencing_token\x18\x01 \x01(\x04R\ffencingToken\x12\x1d\n" +
 	"\n" +
@@ -875,12 +895,13 @@ const file_quorate_election_v1_election_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestIdJ\x04\b\x0f\x10\x10\".\n" +
 	"\x10ProclaimResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"m\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"\x9d\x01\n" +
 	"\rResignRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rfencing_token\x18\x02 \x01(\x04R\ffencingToken\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\tR\trequestIdJ\x04\b\x0f\x10\x10\",\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\x12.\n" +
+	"\x13campaign_request_id\x18\x04 \x01(\tR\x11campaignRequestIdJ\x04\b\x0f\x10\x10\",\n" +
 	"\x0eResignResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"?\n" +
 	"\rLeaderRequest\x12\x12\n" +

@@ -40,8 +40,8 @@ const (
 // To list the elections, call LockService/List with the prefix `election/`. Each lock's holder is
 // the leader, with its `value`, and `waiter_count` is the number of other candidates.
 type ElectionServiceClient interface {
-	// Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-	// are those of LockService/Acquire.
+	// Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+	// has set `keep_place`. The errors are those of LockService/Acquire.
 	Campaign(ctx context.Context, in *CampaignRequest, opts ...grpc.CallOption) (*CampaignResponse, error)
 	// Extends a leadership by its TTL. FAILED_PRECONDITION if the token is not the leader's.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
@@ -145,8 +145,8 @@ type ElectionService_ObserveClient = grpc.ServerStreamingClient[ObserveResponse]
 // To list the elections, call LockService/List with the prefix `election/`. Each lock's holder is
 // the leader, with its `value`, and `waiter_count` is the number of other candidates.
 type ElectionServiceServer interface {
-	// Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-	// are those of LockService/Acquire.
+	// Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+	// has set `keep_place`. The errors are those of LockService/Acquire.
 	Campaign(context.Context, *CampaignRequest) (*CampaignResponse, error)
 	// Extends a leadership by its TTL. FAILED_PRECONDITION if the token is not the leader's.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)

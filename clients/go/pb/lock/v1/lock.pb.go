@@ -111,7 +111,12 @@ type AcquireRequest struct {
 	// 60 s. For resources that cannot check tokens. A release has no delay.
 	LockDelay *durationpb.Duration `protobuf:"bytes,9,opt,name=lock_delay,json=lockDelay,proto3" json:"lock_delay,omitempty"`
 	// A text that the holder publishes, such as its address; at most 1,024 bytes.
-	Value         string `protobuf:"bytes,10,opt,name=value,proto3" json:"value,omitempty"`
+	Value string `protobuf:"bytes,10,opt,name=value,proto3" json:"value,omitempty"`
+	// The end of the call, as when a proxy cuts it, revokes neither the place in the queue nor a
+	// grant. They last as long as their session. Return with the same `request_id`, or leave with
+	// `acquire_request_id` of Release. A node renews the session while a call waits; without
+	// `session_id`, it lasts for 7 to 10 s after the call. Needs a UUID in `request_id`.
+	KeepPlace     bool `protobuf:"varint,11,opt,name=keep_place,json=keepPlace,proto3" json:"keep_place,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -214,6 +219,13 @@ func (x *AcquireRequest) GetValue() string {
 		return x.Value
 	}
 	return ""
+}
+
+func (x *AcquireRequest) GetKeepPlace() bool {
+	if x != nil {
+		return x.KeepPlace
+	}
+	return false
 }
 
 // A granted lock.
@@ -428,9 +440,12 @@ type ReleaseRequest struct {
 	// The token of the grant.
 	FencingToken uint64 `protobuf:"varint,2,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
 	// Makes retries safe; as in AcquireRequest.
-	RequestId     string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// In place of `fencing_token`: withdraws the caller's Acquire with this UUID. That loses its place
+	// in the queue or its grant, and is refused if it arrives later. Succeeds also if it has neither.
+	AcquireRequestId string `protobuf:"bytes,4,opt,name=acquire_request_id,json=acquireRequestId,proto3" json:"acquire_request_id,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ReleaseRequest) Reset() {
@@ -480,6 +495,13 @@ func (x *ReleaseRequest) GetFencingToken() uint64 {
 func (x *ReleaseRequest) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
+	}
+	return ""
+}
+
+func (x *ReleaseRequest) GetAcquireRequestId() string {
+	if x != nil {
+		return x.AcquireRequestId
 	}
 	return ""
 }
@@ -1511,7 +1533,7 @@ var File_quorate_lock_v1_lock_proto protoreflect.FileDescriptor
 
 const file_quorate_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
-	"\x1aquorate/lock/v1/lock.proto\x12\x0fquorate.lock.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\xd6\x02\n" +
+	"\x1aquorate/lock/v1/lock.proto\x12\x0fquorate.lock.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\xf5\x02\n" +
 	"\x0eAcquireRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12-\n" +
@@ -1526,7 +1548,9 @@ const file_quorate_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"lock_delay\x18\t \x01(\v2\x19.google.protobuf.DurationR\tlockDelay\x12\x14\n" +
 	"\x05value\x18\n" +
-	" \x01(\tR\x05value\"\xb2\x01\n" +
+	" \x01(\tR\x05value\x12\x1d\n" +
+	"\n" +
+	"keep_place\x18\v \x01(\bR\tkeepPlace\"\xb2\x01\n" +
 	"\x0fAcquireResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rfencing_token\x18\x02 \x01(\x04R\ffencingToken\x12\x1d\n" +
@@ -1540,12 +1564,13 @@ const file_quorate_lock_v1_lock_proto_rawDesc = "" +
 	"\rRenewResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rfencing_token\x18\x02 \x01(\x04R\ffencingToken\x12+\n" +
-	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"h\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x96\x01\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rfencing_token\x18\x02 \x01(\x04R\ffencingToken\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\tR\trequestId\"-\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\x12,\n" +
+	"\x12acquire_request_id\x18\x04 \x01(\tR\x10acquireRequestId\"-\n" +
 	"\x0fReleaseResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\xbf\x01\n" +
 	"\fBreakRequest\x12\x12\n" +

@@ -39,7 +39,8 @@ const (
 // Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
 type LockServiceClient interface {
 	// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-	// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+	// the waiter from the queue, unless it has set `keep_place`.
+	// Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
 	// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
 	// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
 	// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
@@ -162,7 +163,8 @@ type LockService_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 // Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
 type LockServiceServer interface {
 	// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-	// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+	// the waiter from the queue, unless it has set `keep_place`.
+	// Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
 	// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
 	// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
 	// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which

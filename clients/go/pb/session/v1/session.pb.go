@@ -12,6 +12,8 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	v11 "quorate.example/client/pb/discovery/v1"
+	v1 "quorate.example/client/pb/lock/v1"
 	_ "quorate.example/client/pb/options/v1"
 	reflect "reflect"
 	sync "sync"
@@ -87,7 +89,7 @@ func (x Session_Purpose) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Session_Purpose.Descriptor instead.
 func (Session_Purpose) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{6, 0}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{7, 0}
 }
 
 // Opens a session.
@@ -228,11 +230,15 @@ func (x *OpenSessionResponse) GetRevision() uint64 {
 	return 0
 }
 
-// Renews one session.
+// Renews one session, lock or instance. Set one of the fields.
 type KeepAliveRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The session to renew.
-	SessionId     uint64 `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	SessionId uint64 `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// Renews a lock or a leadership, as LockService/Renew does.
+	Lock *v1.RenewRequest `protobuf:"bytes,2,opt,name=lock,proto3" json:"lock,omitempty"`
+	// Renews an instance, as DiscoveryService/Renew does.
+	Instance      *v11.RenewRequest `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -274,6 +280,20 @@ func (x *KeepAliveRequest) GetSessionId() uint64 {
 	return 0
 }
 
+func (x *KeepAliveRequest) GetLock() *v1.RenewRequest {
+	if x != nil {
+		return x.Lock
+	}
+	return nil
+}
+
+func (x *KeepAliveRequest) GetInstance() *v11.RenewRequest {
+	if x != nil {
+		return x.Instance
+	}
+	return nil
+}
+
 // The response to one renewal.
 type KeepAliveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -283,8 +303,10 @@ type KeepAliveResponse struct {
 	// ended.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Whether the session has ended: it expired, was closed or never existed. Everything bound to it
-	// is released, as described above.
-	Expired       bool `protobuf:"varint,3,opt,name=expired,proto3" json:"expired,omitempty"`
+	// is released, as described above. For a lock or an instance: whether its renewal was refused.
+	Expired bool `protobuf:"varint,3,opt,name=expired,proto3" json:"expired,omitempty"`
+	// Why nothing was renewed; present if `expired` is set.
+	Error         *RenewalError `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -340,6 +362,77 @@ func (x *KeepAliveResponse) GetExpired() bool {
 	return false
 }
 
+func (x *KeepAliveResponse) GetError() *RenewalError {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+// The error with which a call for this renewal alone would have ended.
+type RenewalError struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The status code of gRPC.
+	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
+	// The reason, such as `WRONG_FENCING_TOKEN`.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A description for a person.
+	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewalError) Reset() {
+	*x = RenewalError{}
+	mi := &file_quorate_session_v1_session_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewalError) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewalError) ProtoMessage() {}
+
+func (x *RenewalError) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_session_v1_session_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewalError.ProtoReflect.Descriptor instead.
+func (*RenewalError) Descriptor() ([]byte, []int) {
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RenewalError) GetCode() int32 {
+	if x != nil {
+		return x.Code
+	}
+	return 0
+}
+
+func (x *RenewalError) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RenewalError) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 // Closes a session.
 type CloseSessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -355,7 +448,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[4]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -367,7 +460,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[4]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -380,7 +473,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{4}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CloseSessionRequest) GetSessionId() uint64 {
@@ -415,7 +508,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[5]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -427,7 +520,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[5]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -440,7 +533,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{5}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CloseSessionResponse) GetRevision() uint64 {
@@ -479,7 +572,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[6]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -491,7 +584,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[6]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -504,7 +597,7 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{6}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Session) GetSessionId() uint64 {
@@ -592,7 +685,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[7]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -604,7 +697,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[7]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -617,7 +710,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{7}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListRequest) GetPageSize() uint32 {
@@ -656,7 +749,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[8]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +761,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[8]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +774,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{8}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListResponse) GetSessions() []*Session {
@@ -722,7 +815,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[9]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +827,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[9]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +840,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{9}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DescribeRequest) GetSessionId() uint64 {
@@ -791,7 +884,7 @@ type BoundInstance struct {
 
 func (x *BoundInstance) Reset() {
 	*x = BoundInstance{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[10]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +896,7 @@ func (x *BoundInstance) String() string {
 func (*BoundInstance) ProtoMessage() {}
 
 func (x *BoundInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[10]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +909,7 @@ func (x *BoundInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BoundInstance.ProtoReflect.Descriptor instead.
 func (*BoundInstance) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{10}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BoundInstance) GetService() string {
@@ -857,7 +950,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_quorate_session_v1_session_proto_msgTypes[11]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +962,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_session_v1_session_proto_msgTypes[11]
+	mi := &file_quorate_session_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +975,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{11}
+	return file_quorate_session_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DescribeResponse) GetSession() *Session {
@@ -938,7 +1031,7 @@ var File_quorate_session_v1_session_proto protoreflect.FileDescriptor
 
 const file_quorate_session_v1_session_proto_rawDesc = "" +
 	"\n" +
-	" quorate/session/v1/session.proto\x12\x12quorate.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a quorate/options/v1/options.proto\"\x91\x01\n" +
+	" quorate/session/v1/session.proto\x12\x12quorate.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a$quorate/discovery/v1/discovery.proto\x1a\x1aquorate/lock/v1/lock.proto\x1a quorate/options/v1/options.proto\"\x91\x01\n" +
 	"\x12OpenSessionRequest\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x1d\n" +
@@ -949,15 +1042,22 @@ const file_quorate_session_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"1\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa4\x01\n" +
 	"\x10KeepAliveRequest\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\x04R\tsessionId\"y\n" +
+	"session_id\x18\x01 \x01(\x04R\tsessionId\x121\n" +
+	"\x04lock\x18\x02 \x01(\v2\x1d.quorate.lock.v1.RenewRequestR\x04lock\x12>\n" +
+	"\binstance\x18\x03 \x01(\v2\".quorate.discovery.v1.RenewRequestR\binstance\"\xb1\x01\n" +
 	"\x11KeepAliveResponse\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"n\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\x126\n" +
+	"\x05error\x18\x04 \x01(\v2 .quorate.session.v1.RenewalErrorR\x05error\"T\n" +
+	"\fRenewalError\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"n\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x1d\n" +
@@ -1036,48 +1136,54 @@ func file_quorate_session_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_session_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quorate_session_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_quorate_session_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_quorate_session_v1_session_proto_goTypes = []any{
 	(Session_Purpose)(0),         // 0: quorate.session.v1.Session.Purpose
 	(*OpenSessionRequest)(nil),   // 1: quorate.session.v1.OpenSessionRequest
 	(*OpenSessionResponse)(nil),  // 2: quorate.session.v1.OpenSessionResponse
 	(*KeepAliveRequest)(nil),     // 3: quorate.session.v1.KeepAliveRequest
 	(*KeepAliveResponse)(nil),    // 4: quorate.session.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),  // 5: quorate.session.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil), // 6: quorate.session.v1.CloseSessionResponse
-	(*Session)(nil),              // 7: quorate.session.v1.Session
-	(*ListRequest)(nil),          // 8: quorate.session.v1.ListRequest
-	(*ListResponse)(nil),         // 9: quorate.session.v1.ListResponse
-	(*DescribeRequest)(nil),      // 10: quorate.session.v1.DescribeRequest
-	(*BoundInstance)(nil),        // 11: quorate.session.v1.BoundInstance
-	(*DescribeResponse)(nil),     // 12: quorate.session.v1.DescribeResponse
-	(*durationpb.Duration)(nil),  // 13: google.protobuf.Duration
+	(*RenewalError)(nil),         // 5: quorate.session.v1.RenewalError
+	(*CloseSessionRequest)(nil),  // 6: quorate.session.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil), // 7: quorate.session.v1.CloseSessionResponse
+	(*Session)(nil),              // 8: quorate.session.v1.Session
+	(*ListRequest)(nil),          // 9: quorate.session.v1.ListRequest
+	(*ListResponse)(nil),         // 10: quorate.session.v1.ListResponse
+	(*DescribeRequest)(nil),      // 11: quorate.session.v1.DescribeRequest
+	(*BoundInstance)(nil),        // 12: quorate.session.v1.BoundInstance
+	(*DescribeResponse)(nil),     // 13: quorate.session.v1.DescribeResponse
+	(*durationpb.Duration)(nil),  // 14: google.protobuf.Duration
+	(*v1.RenewRequest)(nil),      // 15: quorate.lock.v1.RenewRequest
+	(*v11.RenewRequest)(nil),     // 16: quorate.discovery.v1.RenewRequest
 }
 var file_quorate_session_v1_session_proto_depIdxs = []int32{
-	13, // 0: quorate.session.v1.OpenSessionRequest.ttl:type_name -> google.protobuf.Duration
-	13, // 1: quorate.session.v1.OpenSessionResponse.ttl:type_name -> google.protobuf.Duration
-	13, // 2: quorate.session.v1.KeepAliveResponse.ttl:type_name -> google.protobuf.Duration
-	13, // 3: quorate.session.v1.Session.ttl:type_name -> google.protobuf.Duration
-	0,  // 4: quorate.session.v1.Session.purpose:type_name -> quorate.session.v1.Session.Purpose
-	7,  // 5: quorate.session.v1.ListResponse.sessions:type_name -> quorate.session.v1.Session
-	7,  // 6: quorate.session.v1.DescribeResponse.session:type_name -> quorate.session.v1.Session
-	11, // 7: quorate.session.v1.DescribeResponse.instances:type_name -> quorate.session.v1.BoundInstance
-	13, // 8: quorate.session.v1.DescribeResponse.time_left:type_name -> google.protobuf.Duration
-	1,  // 9: quorate.session.v1.SessionService.OpenSession:input_type -> quorate.session.v1.OpenSessionRequest
-	3,  // 10: quorate.session.v1.SessionService.KeepAlive:input_type -> quorate.session.v1.KeepAliveRequest
-	5,  // 11: quorate.session.v1.SessionService.CloseSession:input_type -> quorate.session.v1.CloseSessionRequest
-	8,  // 12: quorate.session.v1.SessionService.List:input_type -> quorate.session.v1.ListRequest
-	10, // 13: quorate.session.v1.SessionService.Describe:input_type -> quorate.session.v1.DescribeRequest
-	2,  // 14: quorate.session.v1.SessionService.OpenSession:output_type -> quorate.session.v1.OpenSessionResponse
-	4,  // 15: quorate.session.v1.SessionService.KeepAlive:output_type -> quorate.session.v1.KeepAliveResponse
-	6,  // 16: quorate.session.v1.SessionService.CloseSession:output_type -> quorate.session.v1.CloseSessionResponse
-	9,  // 17: quorate.session.v1.SessionService.List:output_type -> quorate.session.v1.ListResponse
-	12, // 18: quorate.session.v1.SessionService.Describe:output_type -> quorate.session.v1.DescribeResponse
-	14, // [14:19] is the sub-list for method output_type
-	9,  // [9:14] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	14, // 0: quorate.session.v1.OpenSessionRequest.ttl:type_name -> google.protobuf.Duration
+	14, // 1: quorate.session.v1.OpenSessionResponse.ttl:type_name -> google.protobuf.Duration
+	15, // 2: quorate.session.v1.KeepAliveRequest.lock:type_name -> quorate.lock.v1.RenewRequest
+	16, // 3: quorate.session.v1.KeepAliveRequest.instance:type_name -> quorate.discovery.v1.RenewRequest
+	14, // 4: quorate.session.v1.KeepAliveResponse.ttl:type_name -> google.protobuf.Duration
+	5,  // 5: quorate.session.v1.KeepAliveResponse.error:type_name -> quorate.session.v1.RenewalError
+	14, // 6: quorate.session.v1.Session.ttl:type_name -> google.protobuf.Duration
+	0,  // 7: quorate.session.v1.Session.purpose:type_name -> quorate.session.v1.Session.Purpose
+	8,  // 8: quorate.session.v1.ListResponse.sessions:type_name -> quorate.session.v1.Session
+	8,  // 9: quorate.session.v1.DescribeResponse.session:type_name -> quorate.session.v1.Session
+	12, // 10: quorate.session.v1.DescribeResponse.instances:type_name -> quorate.session.v1.BoundInstance
+	14, // 11: quorate.session.v1.DescribeResponse.time_left:type_name -> google.protobuf.Duration
+	1,  // 12: quorate.session.v1.SessionService.OpenSession:input_type -> quorate.session.v1.OpenSessionRequest
+	3,  // 13: quorate.session.v1.SessionService.KeepAlive:input_type -> quorate.session.v1.KeepAliveRequest
+	6,  // 14: quorate.session.v1.SessionService.CloseSession:input_type -> quorate.session.v1.CloseSessionRequest
+	9,  // 15: quorate.session.v1.SessionService.List:input_type -> quorate.session.v1.ListRequest
+	11, // 16: quorate.session.v1.SessionService.Describe:input_type -> quorate.session.v1.DescribeRequest
+	2,  // 17: quorate.session.v1.SessionService.OpenSession:output_type -> quorate.session.v1.OpenSessionResponse
+	4,  // 18: quorate.session.v1.SessionService.KeepAlive:output_type -> quorate.session.v1.KeepAliveResponse
+	7,  // 19: quorate.session.v1.SessionService.CloseSession:output_type -> quorate.session.v1.CloseSessionResponse
+	10, // 20: quorate.session.v1.SessionService.List:output_type -> quorate.session.v1.ListResponse
+	13, // 21: quorate.session.v1.SessionService.Describe:output_type -> quorate.session.v1.DescribeResponse
+	17, // [17:22] is the sub-list for method output_type
+	12, // [12:17] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_quorate_session_v1_session_proto_init() }
@@ -1091,7 +1197,7 @@ func file_quorate_session_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_session_v1_session_proto_rawDesc), len(file_quorate_session_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -49,10 +49,10 @@ type SessionServiceClient interface {
 	// Opens a session that expires when it is not renewed for its TTL. FAILED_PRECONDITION
 	// (GRANT_ENDED) if an earlier attempt of the same request opened a session that has ended since.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
-	// Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-	// each renewal before the response. If a session does not exist, its response has `expired` set,
-	// and the other sessions on the stream are still renewed. The stream ends with an error only if
-	// this node cannot renew any session: continue at another node.
+	// Renews sessions, locks and instances, with one response per request, in the order of the
+	// requests. A quorum confirms each renewal before the response. If one is refused, its response
+	// has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+	// if a request is malformed, or if this node cannot renew anything: continue at another node.
 	KeepAlive(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[KeepAliveRequest, KeepAliveResponse], error)
 	// Closes a session and releases everything bound to it, as above. NOT_FOUND if it does not exist.
 	CloseSession(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*CloseSessionResponse, error)
@@ -144,10 +144,10 @@ type SessionServiceServer interface {
 	// Opens a session that expires when it is not renewed for its TTL. FAILED_PRECONDITION
 	// (GRANT_ENDED) if an earlier attempt of the same request opened a session that has ended since.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
-	// Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-	// each renewal before the response. If a session does not exist, its response has `expired` set,
-	// and the other sessions on the stream are still renewed. The stream ends with an error only if
-	// this node cannot renew any session: continue at another node.
+	// Renews sessions, locks and instances, with one response per request, in the order of the
+	// requests. A quorum confirms each renewal before the response. If one is refused, its response
+	// has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+	// if a request is malformed, or if this node cannot renew anything: continue at another node.
 	KeepAlive(grpc.BidiStreamingServer[KeepAliveRequest, KeepAliveResponse]) error
 	// Closes a session and releases everything bound to it, as above. NOT_FOUND if it does not exist.
 	CloseSession(context.Context, *CloseSessionRequest) (*CloseSessionResponse, error)

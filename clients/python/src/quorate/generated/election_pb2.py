@@ -27,7 +27,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"quorate/election/v1/election.proto\x12\x13quorate.election.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\x81\x01\n\x06Leader\x12\r\n\x05value\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x12\n\nsession_id\x18\x04 \x01(\x04\x12.\n\nelect_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xeb\x01\n\x0f\x43\x61mpaignRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\'\n\x04wait\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nsession_id\x18\x05 \x01(\x04\x12\r\n\x05owner\x18\x06 \x01(\t\x12-\n\nlock_delay\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nrequest_id\x18\x08 \x01(\tJ\x04\x08\x0f\x10\x10\"s\n\x10\x43\x61mpaignResponse\x12\x15\n\rfencing_token\x18\x01 \x01(\x04\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04lock\x18\x04 \x01(\t\"9\n\x0cRenewRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04J\x04\x08\x0f\x10\x10\"7\n\rRenewResponse\x12&\n\x03ttl\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"_\n\x0fProclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\r\n\x05value\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\tJ\x04\x08\x0f\x10\x10\"$\n\x10ProclaimResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"N\n\rResignRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\tJ\x04\x08\x0f\x10\x10\"\"\n\x0eResignResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"2\n\rLeaderRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08J\x04\x08\x0f\x10\x10\"O\n\x0eLeaderResponse\x12+\n\x06leader\x18\x01 \x01(\x0b\x32\x1b.quorate.election.v1.Leader\x12\x10\n\x08revision\x18\x02 \x01(\x04\"$\n\x0eObserveRequest\x12\x0c\n\x04name\x18\x01 \x01(\tJ\x04\x08\x0f\x10\x10\"P\n\x0fObserveResponse\x12+\n\x06leader\x18\x01 \x01(\x0b\x32\x1b.quorate.election.v1.Leader\x12\x10\n\x08revision\x18\x02 \x01(\x04\x32\xee\x04\n\x0f\x45lectionService\x12g\n\x08\x43\x61mpaign\x12$.quorate.election.v1.CampaignRequest\x1a%.quorate.election.v1.CampaignResponse\"\x0e\xfa\xb4&\n\x08\x03\x10\x02\x18\x01 \x01(\x01\x12_\n\x05Renew\x12!.quorate.election.v1.RenewRequest\x1a\".quorate.election.v1.RenewResponse\"\x0f\x90\x02\x02\xfa\xb4&\x08\x08\x02\x10\x01\x18\x01(\x01\x12\x65\n\x08Proclaim\x12$.quorate.election.v1.ProclaimRequest\x1a%.quorate.election.v1.ProclaimResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12\x61\n\x06Resign\x12\".quorate.election.v1.ResignRequest\x1a#.quorate.election.v1.ResignResponse\"\x0e\xfa\xb4&\n\x08\x02\x10\x02\x18\x01 \x01(\x01\x12`\n\x06Leader\x12\".quorate.election.v1.LeaderRequest\x1a#.quorate.election.v1.LeaderResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x03\x18\x01\x12\x65\n\x07Observe\x12#.quorate.election.v1.ObserveRequest\x1a$.quorate.election.v1.ObserveResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x05\x10\x03\x18\x01\x30\x01\x42X\n\x13quorate.election.v1B\rElectionProtoP\x01Z0quorate.example/client/pb/election/v1;electionv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"quorate/election/v1/election.proto\x12\x13quorate.election.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a quorate/options/v1/options.proto\"\x81\x01\n\x06Leader\x12\r\n\x05value\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x12\n\nsession_id\x18\x04 \x01(\x04\x12.\n\nelect_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xff\x01\n\x0f\x43\x61mpaignRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\'\n\x04wait\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nsession_id\x18\x05 \x01(\x04\x12\r\n\x05owner\x18\x06 \x01(\t\x12-\n\nlock_delay\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nrequest_id\x18\x08 \x01(\t\x12\x12\n\nkeep_place\x18\t \x01(\x08J\x04\x08\x0f\x10\x10\"s\n\x10\x43\x61mpaignResponse\x12\x15\n\rfencing_token\x18\x01 \x01(\x04\x12\x12\n\nsession_id\x18\x02 \x01(\x04\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04lock\x18\x04 \x01(\t\"9\n\x0cRenewRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04J\x04\x08\x0f\x10\x10\"7\n\rRenewResponse\x12&\n\x03ttl\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"_\n\x0fProclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\r\n\x05value\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\tJ\x04\x08\x0f\x10\x10\"$\n\x10ProclaimResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"k\n\rResignRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x1b\n\x13\x63\x61mpaign_request_id\x18\x04 \x01(\tJ\x04\x08\x0f\x10\x10\"\"\n\x0eResignResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"2\n\rLeaderRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05stale\x18\x02 \x01(\x08J\x04\x08\x0f\x10\x10\"O\n\x0eLeaderResponse\x12+\n\x06leader\x18\x01 \x01(\x0b\x32\x1b.quorate.election.v1.Leader\x12\x10\n\x08revision\x18\x02 \x01(\x04\"$\n\x0eObserveRequest\x12\x0c\n\x04name\x18\x01 \x01(\tJ\x04\x08\x0f\x10\x10\"P\n\x0fObserveResponse\x12+\n\x06leader\x18\x01 \x01(\x0b\x32\x1b.quorate.election.v1.Leader\x12\x10\n\x08revision\x18\x02 \x01(\x04\x32\xee\x04\n\x0f\x45lectionService\x12g\n\x08\x43\x61mpaign\x12$.quorate.election.v1.CampaignRequest\x1a%.quorate.election.v1.CampaignResponse\"\x0e\xfa\xb4&\n\x08\x03\x10\x02\x18\x01 \x01(\x01\x12_\n\x05Renew\x12!.quorate.election.v1.RenewRequest\x1a\".quorate.election.v1.RenewResponse\"\x0f\x90\x02\x02\xfa\xb4&\x08\x08\x02\x10\x01\x18\x01(\x01\x12\x65\n\x08Proclaim\x12$.quorate.election.v1.ProclaimRequest\x1a%.quorate.election.v1.ProclaimResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12\x61\n\x06Resign\x12\".quorate.election.v1.ResignRequest\x1a#.quorate.election.v1.ResignResponse\"\x0e\xfa\xb4&\n\x08\x02\x10\x02\x18\x01 \x01(\x01\x12`\n\x06Leader\x12\".quorate.election.v1.LeaderRequest\x1a#.quorate.election.v1.LeaderResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x03\x18\x01\x12\x65\n\x07Observe\x12#.quorate.election.v1.ObserveRequest\x1a$.quorate.election.v1.ObserveResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x05\x10\x03\x18\x01\x30\x01\x42X\n\x13quorate.election.v1B\rElectionProtoP\x01Z0quorate.example/client/pb/election/v1;electionv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -50,29 +50,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LEADER']._serialized_start=159
   _globals['_LEADER']._serialized_end=288
   _globals['_CAMPAIGNREQUEST']._serialized_start=291
-  _globals['_CAMPAIGNREQUEST']._serialized_end=526
-  _globals['_CAMPAIGNRESPONSE']._serialized_start=528
-  _globals['_CAMPAIGNRESPONSE']._serialized_end=643
-  _globals['_RENEWREQUEST']._serialized_start=645
-  _globals['_RENEWREQUEST']._serialized_end=702
-  _globals['_RENEWRESPONSE']._serialized_start=704
-  _globals['_RENEWRESPONSE']._serialized_end=759
-  _globals['_PROCLAIMREQUEST']._serialized_start=761
-  _globals['_PROCLAIMREQUEST']._serialized_end=856
-  _globals['_PROCLAIMRESPONSE']._serialized_start=858
-  _globals['_PROCLAIMRESPONSE']._serialized_end=894
-  _globals['_RESIGNREQUEST']._serialized_start=896
-  _globals['_RESIGNREQUEST']._serialized_end=974
-  _globals['_RESIGNRESPONSE']._serialized_start=976
-  _globals['_RESIGNRESPONSE']._serialized_end=1010
-  _globals['_LEADERREQUEST']._serialized_start=1012
-  _globals['_LEADERREQUEST']._serialized_end=1062
-  _globals['_LEADERRESPONSE']._serialized_start=1064
-  _globals['_LEADERRESPONSE']._serialized_end=1143
-  _globals['_OBSERVEREQUEST']._serialized_start=1145
-  _globals['_OBSERVEREQUEST']._serialized_end=1181
-  _globals['_OBSERVERESPONSE']._serialized_start=1183
-  _globals['_OBSERVERESPONSE']._serialized_end=1263
-  _globals['_ELECTIONSERVICE']._serialized_start=1266
-  _globals['_ELECTIONSERVICE']._serialized_end=1888
+  _globals['_CAMPAIGNREQUEST']._serialized_end=546
+  _globals['_CAMPAIGNRESPONSE']._serialized_start=548
+  _globals['_CAMPAIGNRESPONSE']._serialized_end=663
+  _globals['_RENEWREQUEST']._serialized_start=665
+  _globals['_RENEWREQUEST']._serialized_end=722
+  _globals['_RENEWRESPONSE']._serialized_start=724
+  _globals['_RENEWRESPONSE']._serialized_end=779
+  _globals['_PROCLAIMREQUEST']._serialized_start=781
+  _globals['_PROCLAIMREQUEST']._serialized_end=876
+  _globals['_PROCLAIMRESPONSE']._serialized_start=878
+  _globals['_PROCLAIMRESPONSE']._serialized_end=914
+  _globals['_RESIGNREQUEST']._serialized_start=916
+  _globals['_RESIGNREQUEST']._serialized_end=1023
+  _globals['_RESIGNRESPONSE']._serialized_start=1025
+  _globals['_RESIGNRESPONSE']._serialized_end=1059
+  _globals['_LEADERREQUEST']._serialized_start=1061
+  _globals['_LEADERREQUEST']._serialized_end=1111
+  _globals['_LEADERRESPONSE']._serialized_start=1113
+  _globals['_LEADERRESPONSE']._serialized_end=1192
+  _globals['_OBSERVEREQUEST']._serialized_start=1194
+  _globals['_OBSERVEREQUEST']._serialized_end=1230
+  _globals['_OBSERVERESPONSE']._serialized_start=1232
+  _globals['_OBSERVERESPONSE']._serialized_end=1312
+  _globals['_ELECTIONSERVICE']._serialized_start=1315
+  _globals['_ELECTIONSERVICE']._serialized_end=1937
 # @@protoc_insertion_point(module_scope)

@@ -63,6 +63,7 @@ class CampaignRequest(google.protobuf.message.Message):
     OWNER_FIELD_NUMBER: builtins.int
     LOCK_DELAY_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    KEEP_PLACE_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The election's name; 1 to 503 bytes."""
     value: builtins.str
@@ -73,6 +74,8 @@ class CampaignRequest(google.protobuf.message.Message):
     """A human-readable label, at most 256 bytes."""
     request_id: builtins.str
     """Makes retries safe; as in lock.v1.AcquireRequest."""
+    keep_place: builtins.bool
+    """The candidate outlasts its call; as in lock.v1.AcquireRequest."""
     @property
     def ttl(self) -> google.protobuf.duration_pb2.Duration:
         """The leadership expires this long after its last renewal; 1 s to 24 h, default 30 s. Ignored if
@@ -98,9 +101,10 @@ class CampaignRequest(google.protobuf.message.Message):
         owner: builtins.str = ...,
         lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
         request_id: builtins.str = ...,
+        keep_place: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "request_id", b"request_id", "session_id", b"session_id", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "request_id", b"request_id", "session_id", b"session_id", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
 
 global___CampaignRequest = CampaignRequest
 
@@ -237,20 +241,24 @@ class ResignRequest(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     FENCING_TOKEN_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    CAMPAIGN_REQUEST_ID_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The election's name."""
     fencing_token: builtins.int
     """The token of the leadership."""
     request_id: builtins.str
     """Makes retries safe; as in lock.v1.AcquireRequest."""
+    campaign_request_id: builtins.str
+    """In place of `fencing_token`: withdraws the Campaign with this UUID; as in lock.v1.ReleaseRequest."""
     def __init__(
         self,
         *,
         name: builtins.str = ...,
         fencing_token: builtins.int = ...,
         request_id: builtins.str = ...,
+        campaign_request_id: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["campaign_request_id", b"campaign_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
 
 global___ResignRequest = ResignRequest
 

@@ -82,8 +82,8 @@ class ElectionServiceServicer(object):
     """
 
     def Campaign(self, request, context):
-        """Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-        are those of LockService/Acquire.
+        """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+        has set `keep_place`. The errors are those of LockService/Acquire.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

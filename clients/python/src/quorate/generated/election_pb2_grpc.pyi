@@ -31,8 +31,8 @@ class ElectionServiceStub:
         quorate.generated.election_pb2.CampaignRequest,
         quorate.generated.election_pb2.CampaignResponse,
     ]
-    """Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-    are those of LockService/Acquire.
+    """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+    has set `keep_place`. The errors are those of LockService/Acquire.
     """
 
     Renew: grpc.UnaryUnaryMultiCallable[
@@ -82,8 +82,8 @@ class ElectionServiceAsyncStub:
         quorate.generated.election_pb2.CampaignRequest,
         quorate.generated.election_pb2.CampaignResponse,
     ]
-    """Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-    are those of LockService/Acquire.
+    """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+    has set `keep_place`. The errors are those of LockService/Acquire.
     """
 
     Renew: grpc.aio.UnaryUnaryMultiCallable[
@@ -135,8 +135,8 @@ class ElectionServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.election_pb2.CampaignRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.election_pb2.CampaignResponse, collections.abc.Awaitable[quorate.generated.election_pb2.CampaignResponse]]:
-        """Waits until the caller is the leader. Cancelling the call withdraws the candidate. The errors
-        are those of LockService/Acquire.
+        """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
+        has set `keep_place`. The errors are those of LockService/Acquire.
         """
 
     @abc.abstractmethod

@@ -37,6 +37,7 @@ class AcquireRequest(google.protobuf.message.Message):
     PERMITS_FIELD_NUMBER: builtins.int
     LOCK_DELAY_FIELD_NUMBER: builtins.int
     VALUE_FIELD_NUMBER: builtins.int
+    KEEP_PLACE_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The lock's name; 1 to 512 bytes."""
     session_id: builtins.int
@@ -57,6 +58,12 @@ class AcquireRequest(google.protobuf.message.Message):
     """
     value: builtins.str
     """A text that the holder publishes, such as its address; at most 1,024 bytes."""
+    keep_place: builtins.bool
+    """The end of the call, as when a proxy cuts it, revokes neither the place in the queue nor a
+    grant. They last as long as their session. Return with the same `request_id`, or leave with
+    `acquire_request_id` of Release. A node renews the session while a call waits; without
+    `session_id`, it lasts for 7 to 10 s after the call. Needs a UUID in `request_id`.
+    """
     @property
     def ttl(self) -> google.protobuf.duration_pb2.Duration:
         """The lock expires this long after its last renewal; 1 s to 24 h, default 30 s. Counted from the
@@ -86,9 +93,10 @@ class AcquireRequest(google.protobuf.message.Message):
         permits: builtins.int = ...,
         lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
         value: builtins.str = ...,
+        keep_place: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "permits", b"permits", "request_id", b"request_id", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "permits", b"permits", "request_id", b"request_id", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
 
 global___AcquireRequest = AcquireRequest
 
@@ -193,20 +201,26 @@ class ReleaseRequest(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     FENCING_TOKEN_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    ACQUIRE_REQUEST_ID_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The lock's name."""
     fencing_token: builtins.int
     """The token of the grant."""
     request_id: builtins.str
     """Makes retries safe; as in AcquireRequest."""
+    acquire_request_id: builtins.str
+    """In place of `fencing_token`: withdraws the caller's Acquire with this UUID. That loses its place
+    in the queue or its grant, and is refused if it arrives later. Succeeds also if it has neither.
+    """
     def __init__(
         self,
         *,
         name: builtins.str = ...,
         fencing_token: builtins.int = ...,
         request_id: builtins.str = ...,
+        acquire_request_id: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["acquire_request_id", b"acquire_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
 
 global___ReleaseRequest = ReleaseRequest
 

@@ -82,7 +82,8 @@ class LockServiceServicer(object):
 
     def Acquire(self, request, context):
         """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-        the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+        the waiter from the queue, unless it has set `keep_place`.
+        Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
         session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
         the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
         if the node shuts down or cannot serve: retry at another node with the same `request_id`, which

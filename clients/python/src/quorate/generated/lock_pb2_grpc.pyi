@@ -29,7 +29,8 @@ class LockServiceStub:
         quorate.generated.lock_pb2.AcquireResponse,
     ]
     """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-    the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+    the waiter from the queue, unless it has set `keep_place`.
+    Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
     session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
     the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
     if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
@@ -93,7 +94,8 @@ class LockServiceAsyncStub:
         quorate.generated.lock_pb2.AcquireResponse,
     ]
     """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-    the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+    the waiter from the queue, unless it has set `keep_place`.
+    Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
     session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
     the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
     if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
@@ -159,7 +161,8 @@ class LockServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.lock_pb2.AcquireResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.AcquireResponse]]:
         """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
-        the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
+        the waiter from the queue, unless it has set `keep_place`.
+        Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
         session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
         the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
         if the node shuts down or cannot serve: retry at another node with the same `request_id`, which

@@ -23,10 +23,12 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
+from quorate.generated import discovery_pb2 as quorate_dot_discovery_dot_v1_dot_discovery__pb2
+from quorate.generated import lock_pb2 as quorate_dot_lock_dot_v1_dot_lock__pb2
 from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n quorate/session/v1/session.proto\x12\x12quorate.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a quorate/options/v1/options.proto\"q\n\x12OpenSessionRequest\x12&\n\x03ttl\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x03\"c\n\x13OpenSessionResponse\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x03 \x01(\x04\"&\n\x10KeepAliveRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\"`\n\x11KeepAliveResponse\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x65xpired\x18\x03 \x01(\x08\"O\n\x13\x43loseSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\"(\n\x14\x43loseSessionResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x83\x03\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x34\n\x07purpose\x18\x04 \x01(\x0e\x32#.quorate.session.v1.Session.Purpose\x12\x12\n\nlock_count\x18\x05 \x01(\x04\x12\x16\n\x0einstance_count\x18\x06 \x01(\x04\x12\x11\n\tkey_count\x18\x07 \x01(\x04\x12\x12\n\nwait_count\x18\x08 \x01(\x04\x12\x0c\n\x04user\x18\t \x01(\t\x12\x10\n\x08lease_id\x18\n \x01(\x03\"\x83\x01\n\x07Purpose\x12\x17\n\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x12\n\x0ePURPOSE_CLIENT\x10\x01\x12\x10\n\x0cPURPOSE_WAIT\x10\x02\x12\x10\n\x0cPURPOSE_LOCK\x10\x03\x12\x14\n\x10PURPOSE_INSTANCE\x10\x04\x12\x11\n\rPURPOSE_LEASE\x10\x05\"C\n\x0bListRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05stale\x18\x03 \x01(\x08\"h\n\x0cListResponse\x12-\n\x08sessions\x18\x01 \x03(\x0b\x32\x1b.quorate.session.v1.Session\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\"^\n\x0f\x44\x65scribeRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12\x16\n\x0ewith_time_left\x18\x04 \x01(\x08\"5\n\rBoundInstance\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\"\xe2\x01\n\x10\x44\x65scribeResponse\x12,\n\x07session\x18\x01 \x01(\x0b\x32\x1b.quorate.session.v1.Session\x12\r\n\x05locks\x18\x02 \x03(\t\x12\x34\n\tinstances\x18\x03 \x03(\x0b\x32!.quorate.session.v1.BoundInstance\x12\x0c\n\x04keys\x18\x04 \x03(\x0c\x12\r\n\x05waits\x18\x05 \x03(\t\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12,\n\ttime_left\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration2\x9e\x04\n\x0eSessionService\x12l\n\x0bOpenSession\x12&.quorate.session.v1.OpenSessionRequest\x1a\'.quorate.session.v1.OpenSessionResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12k\n\tKeepAlive\x12$.quorate.session.v1.KeepAliveRequest\x1a%.quorate.session.v1.KeepAliveResponse\"\r\x90\x02\x02\xfa\xb4&\x06\x08\x07\x10\x01\x18\x01(\x01\x30\x01\x12o\n\x0c\x43loseSession\x12\'.quorate.session.v1.CloseSessionRequest\x1a(.quorate.session.v1.CloseSessionResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12X\n\x04List\x12\x1f.quorate.session.v1.ListRequest\x1a .quorate.session.v1.ListResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12\x66\n\x08\x44\x65scribe\x12#.quorate.session.v1.DescribeRequest\x1a$.quorate.session.v1.DescribeResponse\"\x0f\x90\x02\x01\xfa\xb4&\x08\x08\x01\x10\x03\x18\x01(\x01\x42T\n\x12quorate.session.v1B\x0cSessionProtoP\x01Z.quorate.example/client/pb/session/v1;sessionv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n quorate/session/v1/session.proto\x12\x12quorate.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a$quorate/discovery/v1/discovery.proto\x1a\x1aquorate/lock/v1/lock.proto\x1a quorate/options/v1/options.proto\"q\n\x12OpenSessionRequest\x12&\n\x03ttl\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x03\"c\n\x13OpenSessionResponse\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08revision\x18\x03 \x01(\x04\"\x89\x01\n\x10KeepAliveRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12+\n\x04lock\x18\x02 \x01(\x0b\x32\x1d.quorate.lock.v1.RenewRequest\x12\x34\n\x08instance\x18\x03 \x01(\x0b\x32\".quorate.discovery.v1.RenewRequest\"\x91\x01\n\x11KeepAliveResponse\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x65xpired\x18\x03 \x01(\x08\x12/\n\x05\x65rror\x18\x04 \x01(\x0b\x32 .quorate.session.v1.RenewalError\"=\n\x0cRenewalError\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\"O\n\x13\x43loseSessionRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\"(\n\x14\x43loseSessionResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"\x83\x03\n\x07Session\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12&\n\x03ttl\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x34\n\x07purpose\x18\x04 \x01(\x0e\x32#.quorate.session.v1.Session.Purpose\x12\x12\n\nlock_count\x18\x05 \x01(\x04\x12\x16\n\x0einstance_count\x18\x06 \x01(\x04\x12\x11\n\tkey_count\x18\x07 \x01(\x04\x12\x12\n\nwait_count\x18\x08 \x01(\x04\x12\x0c\n\x04user\x18\t \x01(\t\x12\x10\n\x08lease_id\x18\n \x01(\x03\"\x83\x01\n\x07Purpose\x12\x17\n\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x12\n\x0ePURPOSE_CLIENT\x10\x01\x12\x10\n\x0cPURPOSE_WAIT\x10\x02\x12\x10\n\x0cPURPOSE_LOCK\x10\x03\x12\x14\n\x10PURPOSE_INSTANCE\x10\x04\x12\x11\n\rPURPOSE_LEASE\x10\x05\"C\n\x0bListRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05stale\x18\x03 \x01(\x08\"h\n\x0cListResponse\x12-\n\x08sessions\x18\x01 \x03(\x0b\x32\x1b.quorate.session.v1.Session\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\"^\n\x0f\x44\x65scribeRequest\x12\x12\n\nsession_id\x18\x01 \x01(\x04\x12\r\n\x05stale\x18\x02 \x01(\x08\x12\x10\n\x08lease_id\x18\x03 \x01(\x03\x12\x16\n\x0ewith_time_left\x18\x04 \x01(\x08\"5\n\rBoundInstance\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\"\xe2\x01\n\x10\x44\x65scribeResponse\x12,\n\x07session\x18\x01 \x01(\x0b\x32\x1b.quorate.session.v1.Session\x12\r\n\x05locks\x18\x02 \x03(\t\x12\x34\n\tinstances\x18\x03 \x03(\x0b\x32!.quorate.session.v1.BoundInstance\x12\x0c\n\x04keys\x18\x04 \x03(\x0c\x12\r\n\x05waits\x18\x05 \x03(\t\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12,\n\ttime_left\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration2\x9e\x04\n\x0eSessionService\x12l\n\x0bOpenSession\x12&.quorate.session.v1.OpenSessionRequest\x1a\'.quorate.session.v1.OpenSessionResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12k\n\tKeepAlive\x12$.quorate.session.v1.KeepAliveRequest\x1a%.quorate.session.v1.KeepAliveResponse\"\r\x90\x02\x02\xfa\xb4&\x06\x08\x07\x10\x01\x18\x01(\x01\x30\x01\x12o\n\x0c\x43loseSession\x12\'.quorate.session.v1.CloseSessionRequest\x1a(.quorate.session.v1.CloseSessionResponse\"\x0c\xfa\xb4&\x08\x08\x02\x10\x02\x18\x01 \x01\x12X\n\x04List\x12\x1f.quorate.session.v1.ListRequest\x1a .quorate.session.v1.ListResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12\x66\n\x08\x44\x65scribe\x12#.quorate.session.v1.DescribeRequest\x1a$.quorate.session.v1.DescribeResponse\"\x0f\x90\x02\x01\xfa\xb4&\x08\x08\x01\x10\x03\x18\x01(\x01\x42T\n\x12quorate.session.v1B\x0cSessionProtoP\x01Z.quorate.example/client/pb/session/v1;sessionv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,32 +46,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SESSIONSERVICE'].methods_by_name['List']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
   _globals['_SESSIONSERVICE'].methods_by_name['Describe']._loaded_options = None
   _globals['_SESSIONSERVICE'].methods_by_name['Describe']._serialized_options = b'\220\002\001\372\264&\010\010\001\020\003\030\001(\001'
-  _globals['_OPENSESSIONREQUEST']._serialized_start=122
-  _globals['_OPENSESSIONREQUEST']._serialized_end=235
-  _globals['_OPENSESSIONRESPONSE']._serialized_start=237
-  _globals['_OPENSESSIONRESPONSE']._serialized_end=336
-  _globals['_KEEPALIVEREQUEST']._serialized_start=338
-  _globals['_KEEPALIVEREQUEST']._serialized_end=376
-  _globals['_KEEPALIVERESPONSE']._serialized_start=378
-  _globals['_KEEPALIVERESPONSE']._serialized_end=474
-  _globals['_CLOSESESSIONREQUEST']._serialized_start=476
-  _globals['_CLOSESESSIONREQUEST']._serialized_end=555
-  _globals['_CLOSESESSIONRESPONSE']._serialized_start=557
-  _globals['_CLOSESESSIONRESPONSE']._serialized_end=597
-  _globals['_SESSION']._serialized_start=600
-  _globals['_SESSION']._serialized_end=987
-  _globals['_SESSION_PURPOSE']._serialized_start=856
-  _globals['_SESSION_PURPOSE']._serialized_end=987
-  _globals['_LISTREQUEST']._serialized_start=989
-  _globals['_LISTREQUEST']._serialized_end=1056
-  _globals['_LISTRESPONSE']._serialized_start=1058
-  _globals['_LISTRESPONSE']._serialized_end=1162
-  _globals['_DESCRIBEREQUEST']._serialized_start=1164
-  _globals['_DESCRIBEREQUEST']._serialized_end=1258
-  _globals['_BOUNDINSTANCE']._serialized_start=1260
-  _globals['_BOUNDINSTANCE']._serialized_end=1313
-  _globals['_DESCRIBERESPONSE']._serialized_start=1316
-  _globals['_DESCRIBERESPONSE']._serialized_end=1542
-  _globals['_SESSIONSERVICE']._serialized_start=1545
-  _globals['_SESSIONSERVICE']._serialized_end=2087
+  _globals['_OPENSESSIONREQUEST']._serialized_start=188
+  _globals['_OPENSESSIONREQUEST']._serialized_end=301
+  _globals['_OPENSESSIONRESPONSE']._serialized_start=303
+  _globals['_OPENSESSIONRESPONSE']._serialized_end=402
+  _globals['_KEEPALIVEREQUEST']._serialized_start=405
+  _globals['_KEEPALIVEREQUEST']._serialized_end=542
+  _globals['_KEEPALIVERESPONSE']._serialized_start=545
+  _globals['_KEEPALIVERESPONSE']._serialized_end=690
+  _globals['_RENEWALERROR']._serialized_start=692
+  _globals['_RENEWALERROR']._serialized_end=753
+  _globals['_CLOSESESSIONREQUEST']._serialized_start=755
+  _globals['_CLOSESESSIONREQUEST']._serialized_end=834
+  _globals['_CLOSESESSIONRESPONSE']._serialized_start=836
+  _globals['_CLOSESESSIONRESPONSE']._serialized_end=876
+  _globals['_SESSION']._serialized_start=879
+  _globals['_SESSION']._serialized_end=1266
+  _globals['_SESSION_PURPOSE']._serialized_start=1135
+  _globals['_SESSION_PURPOSE']._serialized_end=1266
+  _globals['_LISTREQUEST']._serialized_start=1268
+  _globals['_LISTREQUEST']._serialized_end=1335
+  _globals['_LISTRESPONSE']._serialized_start=1337
+  _globals['_LISTRESPONSE']._serialized_end=1441
+  _globals['_DESCRIBEREQUEST']._serialized_start=1443
+  _globals['_DESCRIBEREQUEST']._serialized_end=1537
+  _globals['_BOUNDINSTANCE']._serialized_start=1539
+  _globals['_BOUNDINSTANCE']._serialized_end=1592
+  _globals['_DESCRIBERESPONSE']._serialized_start=1595
+  _globals['_DESCRIBERESPONSE']._serialized_end=1821
+  _globals['_SESSIONSERVICE']._serialized_start=1824
+  _globals['_SESSIONSERVICE']._serialized_end=2366
 # @@protoc_insertion_point(module_scope)

@@ -10,6 +10,8 @@ import google.protobuf.duration_pb2
 import google.protobuf.internal.containers
 import google.protobuf.internal.enum_type_wrapper
 import google.protobuf.message
+import quorate.generated.discovery_pb2
+import quorate.generated.lock_pb2
 import sys
 import typing
 
@@ -86,19 +88,32 @@ global___OpenSessionResponse = OpenSessionResponse
 
 @typing.final
 class KeepAliveRequest(google.protobuf.message.Message):
-    """Renews one session."""
+    """Renews one session, lock or instance. Set one of the fields."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     SESSION_ID_FIELD_NUMBER: builtins.int
+    LOCK_FIELD_NUMBER: builtins.int
+    INSTANCE_FIELD_NUMBER: builtins.int
     session_id: builtins.int
     """The session to renew."""
+    @property
+    def lock(self) -> quorate.generated.lock_pb2.RenewRequest:
+        """Renews a lock or a leadership, as LockService/Renew does."""
+
+    @property
+    def instance(self) -> quorate.generated.discovery_pb2.RenewRequest:
+        """Renews an instance, as DiscoveryService/Renew does."""
+
     def __init__(
         self,
         *,
         session_id: builtins.int = ...,
+        lock: quorate.generated.lock_pb2.RenewRequest | None = ...,
+        instance: quorate.generated.discovery_pb2.RenewRequest | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["session_id", b"session_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["instance", b"instance", "lock", b"lock"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["instance", b"instance", "lock", b"lock", "session_id", b"session_id"]) -> None: ...
 
 global___KeepAliveRequest = KeepAliveRequest
 
@@ -111,11 +126,12 @@ class KeepAliveResponse(google.protobuf.message.Message):
     SESSION_ID_FIELD_NUMBER: builtins.int
     TTL_FIELD_NUMBER: builtins.int
     EXPIRED_FIELD_NUMBER: builtins.int
+    ERROR_FIELD_NUMBER: builtins.int
     session_id: builtins.int
     """The session of the request."""
     expired: builtins.bool
     """Whether the session has ended: it expired, was closed or never existed. Everything bound to it
-    is released, as described above.
+    is released, as described above. For a lock or an instance: whether its renewal was refused.
     """
     @property
     def ttl(self) -> google.protobuf.duration_pb2.Duration:
@@ -123,17 +139,48 @@ class KeepAliveResponse(google.protobuf.message.Message):
         ended.
         """
 
+    @property
+    def error(self) -> global___RenewalError:
+        """Why nothing was renewed; present if `expired` is set."""
+
     def __init__(
         self,
         *,
         session_id: builtins.int = ...,
         ttl: google.protobuf.duration_pb2.Duration | None = ...,
         expired: builtins.bool = ...,
+        error: global___RenewalError | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expired", b"expired", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["error", b"error", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["error", b"error", "expired", b"expired", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
 
 global___KeepAliveResponse = KeepAliveResponse
+
+@typing.final
+class RenewalError(google.protobuf.message.Message):
+    """The error with which a call for this renewal alone would have ended."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CODE_FIELD_NUMBER: builtins.int
+    REASON_FIELD_NUMBER: builtins.int
+    MESSAGE_FIELD_NUMBER: builtins.int
+    code: builtins.int
+    """The status code of gRPC."""
+    reason: builtins.str
+    """The reason, such as `WRONG_FENCING_TOKEN`."""
+    message: builtins.str
+    """A description for a person."""
+    def __init__(
+        self,
+        *,
+        code: builtins.int = ...,
+        reason: builtins.str = ...,
+        message: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["code", b"code", "message", b"message", "reason", b"reason"]) -> None: ...
+
+global___RenewalError = RenewalError
 
 @typing.final
 class CloseSessionRequest(google.protobuf.message.Message):

@@ -99,10 +99,10 @@ class SessionServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def KeepAlive(self, request_iterator, context):
-        """Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-        each renewal before the response. If a session does not exist, its response has `expired` set,
-        and the other sessions on the stream are still renewed. The stream ends with an error only if
-        this node cannot renew any session: continue at another node.
+        """Renews sessions, locks and instances, with one response per request, in the order of the
+        requests. A quorum confirms each renewal before the response. If one is refused, its response
+        has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+        if a request is malformed, or if this node cannot renew anything: continue at another node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

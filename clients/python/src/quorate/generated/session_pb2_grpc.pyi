@@ -46,10 +46,10 @@ class SessionServiceStub:
         quorate.generated.session_pb2.KeepAliveRequest,
         quorate.generated.session_pb2.KeepAliveResponse,
     ]
-    """Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-    each renewal before the response. If a session does not exist, its response has `expired` set,
-    and the other sessions on the stream are still renewed. The stream ends with an error only if
-    this node cannot renew any session: continue at another node.
+    """Renews sessions, locks and instances, with one response per request, in the order of the
+    requests. A quorum confirms each renewal before the response. If one is refused, its response
+    has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+    if a request is malformed, or if this node cannot renew anything: continue at another node.
     """
 
     CloseSession: grpc.UnaryUnaryMultiCallable[
@@ -98,10 +98,10 @@ class SessionServiceAsyncStub:
         quorate.generated.session_pb2.KeepAliveRequest,
         quorate.generated.session_pb2.KeepAliveResponse,
     ]
-    """Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-    each renewal before the response. If a session does not exist, its response has `expired` set,
-    and the other sessions on the stream are still renewed. The stream ends with an error only if
-    this node cannot renew any session: continue at another node.
+    """Renews sessions, locks and instances, with one response per request, in the order of the
+    requests. A quorum confirms each renewal before the response. If one is refused, its response
+    has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+    if a request is malformed, or if this node cannot renew anything: continue at another node.
     """
 
     CloseSession: grpc.aio.UnaryUnaryMultiCallable[
@@ -154,10 +154,10 @@ class SessionServiceServicer(metaclass=abc.ABCMeta):
         request_iterator: _MaybeAsyncIterator[quorate.generated.session_pb2.KeepAliveRequest],
         context: _ServicerContext,
     ) -> typing.Union[collections.abc.Iterator[quorate.generated.session_pb2.KeepAliveResponse], collections.abc.AsyncIterator[quorate.generated.session_pb2.KeepAliveResponse]]:
-        """Renews sessions, with one response per request, in the order of the requests. A quorum confirms
-        each renewal before the response. If a session does not exist, its response has `expired` set,
-        and the other sessions on the stream are still renewed. The stream ends with an error only if
-        this node cannot renew any session: continue at another node.
+        """Renews sessions, locks and instances, with one response per request, in the order of the
+        requests. A quorum confirms each renewal before the response. If one is refused, its response
+        has `expired` set, and the others on the stream are still renewed. The stream ends with an error
+        if a request is malformed, or if this node cannot renew anything: continue at another node.
         """
 
     @abc.abstractmethod

@@ -26,11 +26,9 @@ use tonic::Status;
 use crate::{
     Client, Error,
     call::{
-        handover::across_tokens,
         outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
-    client::credential::Credential,
     client::retries::Pauses,
     client::stack::{BREAKER_TIME_MIN, breaker_bypass_wait, verdict},
 };
@@ -144,19 +142,7 @@ impl Client {
                 }
             };
             let started = Instant::now();
-            let request = encode();
-            // The rare cases are boxed, so that the future of a call stays small.
-            let (at, response) = if let Some(credential) = attempts.waits_with_jwt() {
-                let first = attempts.send(&node, method, request);
-                let again = || attempts.send(&node, method, encode());
-                let mut in_doubt = false;
-                let waiting = across_tokens(credential, started, first, again, &mut in_doubt);
-                let response = Box::pin(waiting).await;
-                attempts.in_doubt |= in_doubt;
-                (node, response)
-            } else {
-                attempts.send_hedged(node, method, request).await
-            };
+            let (at, response) = attempts.send_hedged(node, method, encode()).await;
             drop(permit);
             let status = match response {
                 Ok(response) => {
@@ -325,12 +311,6 @@ impl<'a> Attempts<'a> {
             return None;
         }
         self.left().map(|left| left / HEDGE_DELAY_DIVISOR)
-    }
-
-    /// The credential, if the call may wait in a queue for longer than its token is valid.
-    fn waits_with_jwt(&self) -> Option<&'a Credential> {
-        let waits = self.effect == Effect::Write && !matches!(self.limit, Limit::Within(_));
-        self.client.credential.as_deref().filter(|token| waits && token.is_renewable())
     }
 
     /// Sends one attempt to a node.

@@ -2,7 +2,6 @@
 
 mod attempts;
 pub(crate) mod change;
-mod handover;
 mod outcome;
 pub(crate) mod raw;
 pub(crate) mod reconcile;

@@ -1,7 +1,7 @@
 //! Withdraws requests whose caller has left, so that a dropped future leaves nothing held.
 //!
 //! A node revokes what it could not deliver, but not a grant whose response is already in flight. So
-//! the client repeats the request with its id, which returns that grant, and releases it. A request
+//! the client releases it: a lock by its request's id, anything else after repeating the request. A request
 //! with the caller's own id is never withdrawn: the caller may repeat it too, and then owns the grant.
 
 use std::{
@@ -11,7 +11,7 @@ use std::{
 
 use tokio::{
     runtime::Handle,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -22,6 +22,9 @@ use quorate_proto::Unary;
 use quorate_resilience::BoxFuture;
 use quorate_types::Duration;
 
+/// The pause before a failed release is repeated.
+const RELEASE_PAUSE: Duration = Duration::from_millis(250);
+
 /// A request whose response is something that the caller must release.
 pub(crate) trait Withdraw: Unary + Clone + Send + Sync + 'static {
     /// The field that limits the request's wait.
@@ -30,21 +33,13 @@ pub(crate) trait Withdraw: Unary + Clone + Send + Sync + 'static {
     /// What a second request of this client would conflict on while this one is withdrawn.
     fn subject(&self) -> Option<String>;
 
-    /// Makes the request return without waiting.
-    fn stop_waiting(&mut self) {}
-
-    /// Whether repeating the request would take something from another client, so that it holds
-    /// nothing.
-    fn is_superseded(&self, _client: &Client) -> impl Future<Output = bool> + Send {
-        async { false }
+    /// Whether the request may hold something after this error.
+    fn may_hold_after(&self, error: &Error) -> bool {
+        error.outcome_unknown()
     }
 
-    /// Releases what the request was granted.
-    fn release(
-        self,
-        granted: Self::Response,
-        client: &Client,
-    ) -> impl Future<Output = Result<(), Error>> + Send;
+    /// Releases what the request was granted, or may still be.
+    fn withdraw(self, client: &Client) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl Client {
@@ -69,10 +64,37 @@ impl Client {
             }
         };
         let result = self.call_within(limit, request, Q::WAIT, &mut note).await;
-        if !result.as_ref().is_err_and(Error::outcome_unknown) {
-            call.sent = None;
+        call.sent.take_if(|sent| !result.as_ref().is_err_and(|error| sent.may_hold_after(error)));
+        result
+    }
+
+    /// Repeats a request with its id, which returns its grant.
+    pub(crate) async fn repeat<Q: Withdraw>(&self, request: &Q) -> Result<Q::Response, Error> {
+        self.call_method(Q::METHOD, Limit::Waiting(self.timeout), request).await
+    }
+
+    /// Sends a release. What is `in_session` does not expire by itself, so after a failure a background task
+    /// repeats the release until the cluster answers.
+    pub(crate) async fn release<Q: Unary + Clone + Sync>(
+        &self,
+        request: Q,
+        in_session: bool,
+    ) -> Result<Q::Response, Error> {
+        let result = self.call(request.clone()).await;
+        if in_session && result.as_ref().is_err_and(Error::may_pass) {
+            let client = self.for_cleanup();
+            tokio::spawn(async move {
+                while client.call(request.clone()).await.is_err_and(|error| error.may_pass()) {
+                    sleep(RELEASE_PAUSE).await;
+                }
+            });
         }
         result
+    }
+
+    /// The client for a release. One that no caller waits for outlasts an outage.
+    pub(crate) fn for_release(&self, is_awaited: bool) -> Self {
+        if is_awaited { self.clone() } else { self.for_cleanup() }
     }
 }
 
@@ -86,19 +108,11 @@ struct InFlight<'a, Q: Withdraw> {
 
 impl<Q: Withdraw> Drop for InFlight<'_, Q> {
     fn drop(&mut self) {
-        let Some(mut request) = self.sent.take() else { return };
+        let Some(request) = self.sent.take() else { return };
         let client = self.client.for_cleanup();
         let begun = request.subject().map(|subject| client.withdrawals.begin(subject));
-        request.stop_waiting();
         self.runtime.spawn(async move {
-            if request.is_superseded(&client).await {
-                return;
-            }
-            let limit = Limit::Waiting(client.timeout);
-            let withdrawn = match client.call_method(Q::METHOD, limit, &request).await {
-                Ok(granted) => request.release(granted, &client).await,
-                Err(error) => Err(error),
-            };
+            let withdrawn = request.withdraw(&client).await;
             drop(begun);
             // A refusal means that nothing is held.
             if let Some(error) = withdrawn.err().filter(Error::is_outage) {

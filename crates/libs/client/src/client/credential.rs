@@ -14,7 +14,7 @@ use http::{HeaderName, HeaderValue, Request, Response, header::AUTHORIZATION};
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
-use crate::{Error, client::batch::Batching};
+use crate::{Error, client::spare::Spreading};
 use quorate_balance::{CallError, Connect, Connection, Endpoint};
 use quorate_net::Token;
 use quorate_resilience::{BoxError, BoxFuture};
@@ -29,9 +29,6 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How long calls and streams wait for a new JWT after the first refusal of the last one. Whatever
 /// renews the token may be late, or have another clock than the cluster.
 const RENEWAL_WAIT: Duration = Duration::from_secs(5);
-
-/// How often a call that waits in a queue looks for a new JWT.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The header of a JWT. HPACK indexes it, but never `authorization`, so a connection carries the
 /// kilobytes once.
@@ -113,18 +110,8 @@ impl Credential {
     }
 
     /// Whether it is a JWT that its file or provider replaces.
-    pub(crate) fn is_renewable(&self) -> bool {
+    fn is_renewable(&self) -> bool {
         matches!(self.source, Source::Changing(_)) && self.current(READ_INTERVAL).is_jwt
-    }
-
-    /// Resolves after a pause, once the token has been replaced since `start`.
-    pub(crate) async fn replaced(&self, start: Instant) {
-        loop {
-            sleep(WATCH_INTERVAL).await;
-            if self.current(WATCH_INTERVAL).changed_at.is_some_and(|at| at >= start) {
-                return;
-            }
-        }
     }
 
     /// The token, as it was at most `age` ago. The last one stays in use while its file is missing
@@ -156,7 +143,7 @@ fn header(token: &Token) -> HeaderValue {
 /// Opens connections that show a credential: the token on each request, or a certificate.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    pub(crate) inner: Batching,
+    pub(crate) inner: Spreading,
     pub(crate) credential: Option<Arc<Credential>>,
     pub(crate) has_tls: bool,
 }

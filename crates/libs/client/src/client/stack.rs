@@ -5,7 +5,7 @@
 //! | unary calls | each attempt, together with its hedge, has one slot from before its node is chosen until the response | each attempt |
 //! | attempts with less than [`BREAKER_TIME_MIN`] left | as above | skipped |
 //! | calls that wait for a lock, streams | skipped | skipped |
-//! | the renewals of guards | skipped | skipped |
+//! | the background calls of guards | skipped | skipped |
 //!
 //! All calls avoid nodes with an open breaker if there are others. The limit is outermost, so that
 //! waiting for a slot does not count against any node. Retries and their pauses are decided
@@ -149,8 +149,8 @@ impl Stack {
         }
     }
 
-    /// For renewals, which may use any node.
-    pub(crate) fn for_renewals(&self) -> Self {
+    /// For the background calls of guards, which may use any node.
+    pub(crate) fn for_guards(&self) -> Self {
         Self {
             breakers: self.breakers.clone(),
             retry: Some(retry()),
@@ -269,11 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn renewals_have_neither_limit_nor_switches() {
+    fn the_calls_of_guards_have_neither_limit_nor_switches() {
         let stack = Stack::new(Settings { retry: None, hedge: false, ..Settings::default() });
-        let renewals = stack.unwrap().for_renewals();
-        assert!(renewals.concurrency_limit().is_none() && !renewals.uses_breakers());
-        assert!(renewals.retry().is_some() && renewals.hedges() && !renewals.batches());
-        assert!(renewals.breakers.is_some(), "they go around open ones");
+        let guards = stack.unwrap().for_guards();
+        assert!(guards.concurrency_limit().is_none() && !guards.uses_breakers());
+        assert!(guards.retry().is_some() && guards.hedges() && !guards.batches());
+        assert!(guards.breakers.is_some(), "they go around open ones");
     }
 }

@@ -33,6 +33,7 @@ use quorate_proto::discovery::v1::{
     RegisterResponse, RenewRequest, SetInstanceHealthRequest, SetInstanceStateRequest,
     WatchRequest, instance_event::Kind,
 };
+use quorate_proto::session::v1::KeepAliveRequest;
 use quorate_types::{Duration, Revision, SessionId};
 
 /// The default TTL.
@@ -279,12 +280,14 @@ impl Registration {
         };
         let service = request.service.clone();
         let is_probed = request.probe.is_some();
+        let in_session = request.session_id != 0;
         let shared = Arc::new(RegistrationShared { client, request: Mutex::new(request) });
         let (publish, state_watch) = watch::channel(RegistrationState::Registered { again: 0 });
         let registered = Registered {
             service: service.clone(),
             instance_id: response.instance_id.clone(),
             registration_id: response.registration_id,
+            in_session,
             shared: Arc::clone(&shared),
             state_watch: publish,
             again: AtomicU64::new(0),
@@ -484,6 +487,8 @@ struct Registered {
     service: String,
     instance_id: String,
     registration_id: u64,
+    /// Whether its session is the caller's.
+    in_session: bool,
     shared: Arc<RegistrationShared>,
     state_watch: watch::Sender<RegistrationState>,
     /// How often the instance was registered again.
@@ -520,34 +525,35 @@ impl Renewable for Registered {
     type Ended = DeregisterResponse;
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
-        let discovery = self.shared.client.for_renewals().with_timeout(within).discovery();
+        let client = &self.shared.client;
         let service = self.service.clone();
         let instance_id = self.instance_id.clone();
         let request = RenewRequest { service, instance_id, registration_id: self.registration_id };
-        let ttl = match discovery.renew(request).await {
-            Ok(response) => {
+        let request = KeepAliveRequest { instance: Some(request), ..Default::default() };
+        match client.renew(request, within).await {
+            Ok(ttl) => {
                 self.confirm(false);
-                response.ttl
+                Ok(ttl)
             }
             Err(error) if error.code() == Code::NotFound => {
                 let request = self.shared.request.lock().await;
+                let discovery = client.for_guards().with_timeout(within).discovery();
                 let response = discovery.register_instance(request.clone()).await;
                 let response = response
                     .inspect_err(|error| self.publish(RegistrationState::Missing(error.clone())));
                 let ttl = response?.ttl;
                 self.confirm(true);
-                ttl
+                Ok(ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
             }
             Err(error) if error.reason() == Some(Reason::InstanceReplaced) => {
                 self.publish(RegistrationState::Missing(error.clone()));
-                return Err(error);
+                Err(error)
             }
             Err(error) => {
                 self.publish(RegistrationState::Unconfirmed(error.clone()));
-                return Err(error);
+                Err(error)
             }
-        };
-        Ok(ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+        }
     }
 
     fn is_gone(error: &Error) -> bool {
@@ -562,6 +568,6 @@ impl Renewable for Registered {
         let registration_id = self.registration_id;
         let request =
             DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
-        client.discovery().deregister(request).await
+        client.release(request, self.in_session).await
     }
 }

@@ -240,27 +240,31 @@ impl Withdraw for RegisterRequest {
         (!instance_id.is_empty()).then(|| format!("instance {service} {instance_id}"))
     }
 
-    async fn is_superseded(&self, client: &Client) -> bool {
-        let request = ResolveRequest { service: self.service.clone(), ..Default::default() };
-        let mut pages = client.pages(request);
-        while !self.instance_id.is_empty() {
-            // Without a response, the registration is left to expire.
-            let Ok(page) = pages.next().await else { return true };
-            let Some(page) = page else { break };
-            if let Some(listed) =
-                page.instances.iter().find(|instance| instance.instance_id == self.instance_id)
-            {
-                return listed.address != self.address;
-            }
+    async fn withdraw(self, client: &Client) -> Result<(), Error> {
+        if is_superseded(&self, client).await {
+            return Ok(());
         }
-        false
-    }
-
-    async fn release(self, registered: RegisterResponse, client: &Client) -> Result<(), Error> {
-        let RegisterResponse { instance_id, registration_id, .. } = registered;
+        let RegisterResponse { instance_id, registration_id, .. } = client.repeat(&self).await?;
         let service = self.service;
         let request =
             DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
-        client.discovery().deregister(request).await.map(drop)
+        client.release(request, self.session_id != 0).await.map(drop)
     }
+}
+
+/// Whether repeating a registration would take its id from another instance, so that it holds nothing.
+async fn is_superseded(request: &RegisterRequest, client: &Client) -> bool {
+    let resolve = ResolveRequest { service: request.service.clone(), ..Default::default() };
+    let mut pages = client.pages(resolve);
+    while !request.instance_id.is_empty() {
+        // Without a response, the registration is left to expire.
+        let Ok(page) = pages.next().await else { return true };
+        let Some(page) = page else { break };
+        if let Some(listed) =
+            page.instances.iter().find(|instance| instance.instance_id == request.instance_id)
+        {
+            return listed.address != request.address;
+        }
+    }
+    false
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod renewal;
 mod state;
+mod stream;
 
 pub use state::LostReason;
 pub(crate) use state::{Lease, LeaseAction};

@@ -45,7 +45,7 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     /// The response to the release.
     type Ended: Send + 'static;
 
-    /// Renews the resource once, within a time limit. Returns the confirmed TTL; `None` is
+    /// Renews the resource once, which should take at most `within`. Returns the confirmed TTL; `None` is
     /// unlimited.
     fn renew(
         &self,

@@ -22,6 +22,7 @@ use quorate_proto::{
     command::v1::Reason,
     kv::v1::HeldLock,
     lock::v1::{AcquireRequest, AcquireResponse, ReleaseRequest, ReleaseResponse, RenewRequest},
+    session::v1::KeepAliveRequest,
 };
 use quorate_types::{Duration, FencingToken, Revision, SessionId};
 
@@ -126,7 +127,8 @@ impl LockRequest {
     }
 
     /// Binds the lock to this session, so that it is released when the session ends. Renewing the
-    /// lock renews the session; releasing it does not close the session.
+    /// lock renews the session; releasing it does not close the session. A release that fails is repeated in
+    /// the background.
     pub const fn session(mut self, session: SessionId) -> Self {
         self.session_id = session.value();
         self
@@ -221,6 +223,7 @@ impl LockGuard {
         let held = HeldGrant {
             name: grant.name.clone(),
             fencing_token: grant.fencing_token,
+            in_session,
             client: client.clone(),
         };
         // After waiting in the queue, the time of the grant is unknown, and a session counts from
@@ -347,6 +350,8 @@ struct HeldGrant {
     client: Client,
     name: String,
     fencing_token: u64,
+    /// Whether its session is the caller's.
+    in_session: bool,
 }
 
 impl Renewable for HeldGrant {
@@ -354,9 +359,9 @@ impl Renewable for HeldGrant {
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
         let request = RenewRequest { name: self.name.clone(), fencing_token: self.fencing_token };
-        let response =
-            self.client.for_renewals().with_timeout(within).locks().renew(request).await?;
-        Ok(response.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+        self.client
+            .renew(KeepAliveRequest { lock: Some(request), ..Default::default() }, within)
+            .await
     }
 
     fn is_gone(error: &Error) -> bool {
@@ -368,6 +373,6 @@ impl Renewable for HeldGrant {
         let name = self.name.clone();
         let fencing_token = self.fencing_token;
         let request = ReleaseRequest { name, fencing_token, ..Default::default() };
-        client.locks().release(request).await
+        client.release(request, self.in_session).await
     }
 }

@@ -60,7 +60,8 @@ impl Client {
 impl Locks {
     /// Acquires a lock, waiting for it for `wait`, or as long as the future lives if `wait` is
     /// absent; the client's timeout is added. If the lock was granted and lost before a response
-    /// arrived, the request is repeated, unless it has its own id.
+    /// arrived, the request is repeated, unless it has its own id. A request without its own id
+    /// keeps its place in the queue when a proxy cuts its call.
     ///
     /// If dropped, the request is [withdrawn](crate#dropping-a-future).
     ///
@@ -68,7 +69,9 @@ impl Locks {
     /// FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed, or (GRANT_ENDED) if the request's own id
     /// was used before and that grant has ended; DEADLINE_EXCEEDED with an unknown outcome;
     /// UNAVAILABLE if no node accepted the request.
-    pub async fn acquire(&self, request: AcquireRequest) -> Result<AcquireResponse, Error> {
+    pub async fn acquire(&self, mut request: AcquireRequest) -> Result<AcquireResponse, Error> {
+        let may_wait = request.wait != Some(prost_types::Duration::default());
+        request.keep_place |= may_wait && request.request_id.is_empty();
         let Client { timeout, reconnect_timeout, .. } = self.client;
         let limit = match &request.wait {
             None => Limit::Outage { first: timeout, established: reconnect_timeout.max(timeout) },
@@ -79,6 +82,13 @@ impl Locks {
             }
         };
         self.client.change_or_withdraw(limit, request).await
+    }
+
+    /// Waits until the dropped requests of this client for a lock are [withdrawn](crate#dropping-a-future), or
+    /// that has failed. Call it before a program exits: otherwise such a request keeps its place for up to 10 s,
+    /// and a grant for as long again. Cancel-safe.
+    pub async fn withdrawn(&self, name: &str) {
+        self.client.withdrawals.ended(&subject(name)).await;
     }
 
     /// Extends a held lock by its TTL. Count the response's `ttl` from before the call.
@@ -145,18 +155,23 @@ impl Withdraw for AcquireRequest {
     const WAIT: Wait<Self> = |request| request.wait.as_mut();
 
     fn subject(&self) -> Option<String> {
-        Some(format!("lock {}", self.name))
+        Some(subject(&self.name))
     }
 
-    fn stop_waiting(&mut self) {
-        self.wait = Some(prost_types::Duration::default());
+    /// A place that a refused call has kept would stay as long as its session.
+    fn may_hold_after(&self, error: &Error) -> bool {
+        error.outcome_unknown() || (self.keep_place && self.session_id != 0)
     }
 
-    async fn release(self, granted: AcquireResponse, client: &Client) -> Result<(), Error> {
-        let AcquireResponse { name, fencing_token, .. } = granted;
-        let request = ReleaseRequest { name, fencing_token, ..Default::default() };
-        client.locks().release(request).await.map(drop)
+    async fn withdraw(self, client: &Client) -> Result<(), Error> {
+        let Self { name, request_id: acquire_request_id, session_id, .. } = self;
+        let request = ReleaseRequest { name, acquire_request_id, ..Default::default() };
+        client.release(request, session_id != 0).await.map(drop)
     }
+}
+
+fn subject(name: &str) -> String {
+    format!("lock {name}")
 }
 
 fn stub(node: Picked) -> LockServiceClient<Picked> {

@@ -18,7 +18,9 @@ use crate::{
 };
 use quorate_proto::{
     TTL_DEFAULT,
-    session::v1::{CloseSessionRequest, CloseSessionResponse, OpenSessionRequest},
+    session::v1::{
+        CloseSessionRequest, CloseSessionResponse, KeepAliveRequest, OpenSessionRequest,
+    },
 };
 use quorate_types::{Duration, Revision, SessionId};
 
@@ -196,9 +198,8 @@ impl Renewable for OpenSession {
     type Ended = CloseSessionResponse;
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
-        let response =
-            self.client.for_renewals().with_timeout(within).sessions().keep_alive(self.id).await?;
-        Ok(response.ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+        let request = KeepAliveRequest { session_id: self.id.value(), ..Default::default() };
+        self.client.renew(request, within).await
     }
 
     fn is_gone(error: &Error) -> bool {

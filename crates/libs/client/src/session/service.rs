@@ -70,7 +70,7 @@ impl Sessions {
     /// # Errors
     /// NOT_FOUND if the session does not exist.
     pub async fn keep_alive(&self, session: SessionId) -> Result<KeepAliveResponse, Error> {
-        let request = KeepAliveRequest { session_id: session.value() };
+        let request = KeepAliveRequest { session_id: session.value(), ..Default::default() };
         let limit = Limit::Within(self.client.timeout());
         // A stream with one renewal looks like a unary call.
         let response: KeepAliveResponse =
@@ -119,7 +119,8 @@ impl Withdraw for OpenSessionRequest {
         (self.lease_id != 0).then(|| format!("lease {}", self.lease_id))
     }
 
-    async fn release(self, opened: OpenSessionResponse, client: &Client) -> Result<(), Error> {
+    async fn withdraw(self, client: &Client) -> Result<(), Error> {
+        let opened = client.repeat(&self).await?;
         let request = CloseSessionRequest { session_id: opened.session_id, ..Default::default() };
         client.sessions().close(request).await.map(drop)
     }

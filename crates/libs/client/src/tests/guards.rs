@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tonic::{Code, Request, Response, Status, transport::Server};
+use tonic::{Code, Request, Response, Status, Streaming, transport::Server};
 
 use super::{LIMIT, client, free_port};
 use crate::{LockGuard, LostReason, SessionId};
@@ -27,6 +27,10 @@ use quorate_proto::{
         lock_service_server::{LockService, LockServiceServer},
     },
     refusal,
+    session::v1::{
+        self as session, KeepAliveRequest, KeepAliveResponse, RenewalError,
+        session_service_server::{SessionService, SessionServiceServer},
+    },
     status::from_refusal,
 };
 use quorate_types::Duration;
@@ -52,6 +56,7 @@ struct Node {
     calls: mpsc::UnboundedSender<&'static str>,
     /// The number of watches that started.
     watches: Arc<AtomicU8>,
+    renewal_streams: Arc<AtomicU8>,
 }
 
 impl Node {
@@ -59,8 +64,17 @@ impl Node {
         let listener = free_port().await;
         let (calls, called) = mpsc::unbounded_channel();
         let address = listener.local_addr().expect("it is bound");
-        let node = Self { address, mood: Arc::default(), ttl, calls, watches: Arc::default() };
-        let server = Server::builder().add_service(LockServiceServer::new(node.clone()));
+        let node = Self {
+            address,
+            mood: Arc::default(),
+            ttl,
+            calls,
+            watches: Arc::default(),
+            renewal_streams: Arc::default(),
+        };
+        let server = Server::builder()
+            .add_service(LockServiceServer::new(node.clone()))
+            .add_service(SessionServiceServer::new(node.clone()));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         (node, called)
     }
@@ -96,13 +110,8 @@ impl LockService for Node {
         Ok(Response::new(response))
     }
 
-    async fn renew(
-        &self,
-        request: Request<RenewRequest>,
-    ) -> Result<Response<RenewResponse>, Status> {
-        let RenewRequest { name, fencing_token } = request.into_inner();
-        let ttl = self.ttl.try_into().ok();
-        self.answer("renew", RenewResponse { name, fencing_token, ttl }).await
+    async fn renew(&self, _: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
+        Err(Status::unimplemented("guards renew on a stream"))
     }
 
     async fn release(
@@ -151,6 +160,62 @@ impl LockService for Node {
             }
         });
         Ok(Response::new(ReceiverStream::new(responses)))
+    }
+}
+
+#[tonic::async_trait]
+impl SessionService for Node {
+    type KeepAliveStream = ReceiverStream<Result<KeepAliveResponse, Status>>;
+
+    async fn keep_alive(
+        &self,
+        request: Request<Streaming<KeepAliveRequest>>,
+    ) -> Result<Response<Self::KeepAliveStream>, Status> {
+        self.renewal_streams.fetch_add(1, Ordering::SeqCst);
+        let (sender, responses) = mpsc::channel(1);
+        let node = self.clone();
+        let mut requests = request.into_inner();
+        tokio::spawn(async move {
+            while let Ok(Some(_)) = requests.message().await {
+                let error = node.answer("renew", ()).await.err().map(|status| RenewalError {
+                    code: status.code().into(),
+                    message: status.message().to_owned(),
+                    ..Default::default()
+                });
+                let ttl = node.ttl.try_into().ok();
+                let _ =
+                    sender.send(Ok(KeepAliveResponse { ttl, error, ..Default::default() })).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
+
+    async fn open_session(
+        &self,
+        _: Request<session::OpenSessionRequest>,
+    ) -> Result<Response<session::OpenSessionResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn close_session(
+        &self,
+        _: Request<session::CloseSessionRequest>,
+    ) -> Result<Response<session::CloseSessionResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn list(
+        &self,
+        _: Request<session::ListRequest>,
+    ) -> Result<Response<session::ListResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn describe(
+        &self,
+        _: Request<session::DescribeRequest>,
+    ) -> Result<Response<session::DescribeResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
     }
 }
 
@@ -273,4 +338,28 @@ async fn a_lock_under_a_session_is_claimed_once_a_renewal_says_how_long_it_holds
     let refused =
         locks.lock("lock").session(SessionId::new(5)).await.expect_err("the session is gone");
     assert_eq!(refused.code(), Code::FailedPrecondition);
+}
+
+#[tokio::test]
+async fn all_locks_of_a_client_are_renewed_on_one_stream() {
+    let (node, _calls) = Node::start(LONG_TTL).await;
+    let client = client(&[node.address.to_string()], LIMIT);
+    let mut guards = Vec::new();
+    for number in 0..50 {
+        // A lock in a session is renewed before it is returned.
+        let request = client.locks().lock(format!("lock-{number}")).session(SessionId::new(5));
+        guards.push(request.await.expect("it is free"));
+    }
+    assert_eq!(node.renewal_streams.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn the_release_of_a_lock_in_a_session_is_repeated_after_its_caller_has_given_up() {
+    let (node, mut calls) = Node::start(LONG_TTL).await;
+    let client = client(&[node.address.to_string()], Duration::from_secs(2));
+    let guard = client.locks().lock("lock").session(SessionId::new(5)).await.expect("it is free");
+    node.turns(IS_SILENT);
+    guard.release().await.expect_err("the node is silent");
+    assert_eq!([call(&mut calls).await, call(&mut calls).await], ["renew", "release"]);
+    assert_eq!(call(&mut calls).await, "release");
 }

@@ -45,6 +45,7 @@ impl Api {
             owner: request.owner,
             lock_delay: request.lock_delay,
             request_id: request.request_id,
+            keep_place: request.keep_place,
             ..Default::default()
         };
         let grant = self.change(acquire, call).await?;
@@ -81,8 +82,12 @@ impl Api {
         request: ResignRequest,
         call: Call,
     ) -> Result<ResignResponse, Refusal> {
-        let ResignRequest { name, fencing_token, request_id } = request;
-        let release = lock::ReleaseRequest { name: lock_of(&name)?, fencing_token, request_id };
+        let release = lock::ReleaseRequest {
+            name: lock_of(&request.name)?,
+            fencing_token: request.fencing_token,
+            request_id: request.request_id,
+            acquire_request_id: request.campaign_request_id,
+        };
         Ok(ResignResponse { revision: self.change(release, call).await?.revision })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::{Stream, StreamExt as _};
 
@@ -17,8 +18,9 @@ use quorate_proto::{
     refusal,
     session::v1::{
         DescribeRequest, DescribeResponse, KeepAliveRequest, KeepAliveResponse, ListRequest,
-        ListResponse,
+        ListResponse, RenewalError,
     },
+    status::{code, reason_name},
 };
 use quorate_replica::{
     streaming::{Queue, Updates, updates},
@@ -30,15 +32,18 @@ use quorate_types::{Duration, SessionId};
 /// The maximum number of concurrent renewals per stream.
 const RENEWALS_MAX: usize = 64;
 
+/// The size of the largest renewal, in bytes: more than the longest valid names need.
+const RENEWAL_BYTES_MAX: usize = 1 << 10;
+
 impl Api {
-    /// Renews the sessions that `requests` name, and responds in their order. An error among the
+    /// Renews what `requests` name, and responds in their order. An error among the
     /// requests ends the stream.
     pub fn keep_alive(
         self: &Arc<Self>,
         requests: impl Stream<Item = Result<KeepAliveRequest, Refusal>> + Send + Unpin + 'static,
         call: Call,
     ) -> Updates<KeepAliveResponse> {
-        self.renew_each(requests, call, renew)
+        self.renew_each(requests.map(|request| request.and_then(checked)), call, renew)
     }
 
     /// Like [`Api::keep_alive`], for any kind of request; `renew` handles each.
@@ -167,30 +172,82 @@ where
     tokio::try_join!(read_requests, send_responses).map(|_| ())
 }
 
+fn checked(request: KeepAliveRequest) -> Result<KeepAliveRequest, Refusal> {
+    let named = [request.session_id != 0, request.lock.is_some(), request.instance.is_some()];
+    if named.into_iter().filter(|is_set| *is_set).count() > 1 {
+        return Err(invalid("set only one of `session_id`, `lock` and `instance`"));
+    }
+    if request.encoded_len() > RENEWAL_BYTES_MAX {
+        return Err(invalid("the renewal has a name that is too long for a lock or an instance"));
+    }
+    Ok(request)
+}
+
 async fn renew(
     api: Arc<Api>,
     call: Arc<Call>,
     request: KeepAliveRequest,
 ) -> Result<KeepAliveResponse, Refusal> {
-    let deadline = tokio::time::Instant::now() + DEADLINE_DEFAULT;
-    let KeepAliveRequest { session_id } = request;
-    let session = SessionId::new(session_id);
-    let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
+    let deadline = Some(tokio::time::Instant::now() + DEADLINE_DEFAULT);
+    let call = Call { deadline, ..Call::clone(&call) };
+    let session_id = request.session_id;
+    let renewed = if let Some(lock) = request.lock {
+        api.renew_lock(lock, call).await.map(|renewed| renewed.ttl)
+    } else if let Some(instance) = request.instance {
+        api.renew_instance(instance, call).await.map(|renewed| renewed.ttl)
+    } else {
+        renew_session(&api, &request, &call).await.map(|ttl| ttl.try_into().ok())
+    };
+    match renewed {
+        Ok(ttl) => Ok(KeepAliveResponse { session_id, ttl, ..Default::default() }),
+        Err(refusal) if concerns_one_renewal(refusal.reason()) => {
+            let error = RenewalError {
+                code: code(refusal.reason()).into(),
+                reason: reason_name(refusal.reason()).to_owned(),
+                message: refusal.message,
+            };
+            Ok(KeepAliveResponse { session_id, ttl: None, expired: true, error: Some(error) })
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// Whether the other renewals of a stream may succeed after this refusal.
+const fn concerns_one_renewal(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::SessionNotFound
+            | Reason::WrongFencingToken
+            | Reason::InstanceNotFound
+            | Reason::InstanceReplaced
+            | Reason::PermissionDenied
+            | Reason::InvalidArgument
+    )
+}
+
+async fn renew_session(
+    api: &Api,
+    request: &KeepAliveRequest,
+    call: &Call,
+) -> Result<Duration, Refusal> {
+    let session = SessionId::new(request.session_id);
+    let gone = || {
+        let message = format!("session {session} has expired or was closed; open a new one");
+        refusal(Reason::SessionNotFound, message)
+    };
     let may_use = |view: &View| -> Result<_, Refusal> {
-        let view = api.authorized_view(view.clone(), &call, &request)?;
+        let view = api.authorized_view(view.clone(), call, request)?;
         let may = view.may_renew(session).map_err(to_refusal)?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|rights| !rights.is_restricted()).then_some(true)))
     };
-    let mut may = api.node.read(Some(deadline), may_use).await?;
+    let mut may = api.node.read(call.deadline, may_use).await?;
     if may.is_none() {
-        api.barrier(Some(deadline)).await?;
-        may = api.node.read(Some(deadline), may_use).await?;
+        api.barrier(call.deadline).await?;
+        may = api.node.read(call.deadline, may_use).await?;
     }
     if may != Some(true) {
-        return Ok(gone);
+        return Err(gone());
     }
-    let ttl = api.unless_ended(api.node.renew(session, Some(deadline)).await)?;
-    let Some(ttl) = ttl else { return Ok(gone) };
-    Ok(KeepAliveResponse { session_id, ttl: ttl.try_into().ok(), expired: false })
+    api.unless_ended(api.node.renew(session, call.deadline).await)?.ok_or_else(gone)
 }

@@ -109,6 +109,7 @@ fn a_retry_is_never_answered_with_a_grant_that_has_ended() {
             name: "l".into(),
             fencing_token: 1,
             request_id: String::new(),
+            ..Default::default()
         })
     };
     let deregister = |_: &Outcome| {

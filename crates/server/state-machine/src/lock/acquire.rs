@@ -21,7 +21,7 @@ use crate::{
             HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text,
         },
         miscounted,
-        request_id::reused,
+        request_id::{RequestId, reused},
         tenant::usage,
     },
     dedup,
@@ -63,9 +63,14 @@ impl Command for AcquireRequest {
         Vec::new()
     }
 
-    /// A retry may have less time left to wait.
+    /// A retry may have less time left to wait, and come from another kind of client.
     fn retried(&self) -> Op {
-        Op::Acquire(Self { request_id: String::new(), wait: None, ..self.clone() })
+        Op::Acquire(Self {
+            request_id: String::new(),
+            wait: None,
+            keep_place: false,
+            ..self.clone()
+        })
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -78,6 +83,11 @@ impl Command for AcquireRequest {
         }
         check_owner(&self.owner)?;
         check_size("`value`", self.value.len(), HOLDER_VALUE_BYTES_MAX)?;
+        if self.keep_place && !is_uuid(&self.request_id) {
+            return Err(invalid(
+                "`keep_place` needs a UUID in `request_id`, to return or to leave",
+            ));
+        }
         AcquireOptions::read(self).map(|_| ())
     }
 
@@ -141,6 +151,10 @@ pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
     check_text("name", name, 1, LOCK_NAME_BYTES_MAX)
 }
 
+pub(super) fn is_uuid(request_id: &str) -> bool {
+    matches!(RequestId::parse(request_id), Ok(RequestId::Uuid(_)))
+}
+
 /// The options of an acquire, parsed and checked.
 struct AcquireOptions {
     ttl: Duration,
@@ -184,6 +198,7 @@ fn acquire(
         request_id: request.request_id.clone(),
         fingerprint: dedup::fingerprint(request),
         requester: buffer.requester(),
+        keeps_place: request.keep_place,
     };
     if let Some(slot) = queue::find_by_request(buffer, &caller)? {
         return reattach(buffer, &slot, caller, options.wait);
@@ -332,6 +347,7 @@ fn reattach(
     }
     let call = caller.attachment.expect("an acquire comes with its call");
     let before = waiter.caller.attachment;
+    waiter.caller.keeps_place = caller.keeps_place;
     queue::attach(buffer, slot, &mut waiter, call, deadline_ms(buffer, wait));
     // No quota refuses a retry, although its row may be a few bytes larger.
     usage::settle(buffer)?;

@@ -119,7 +119,10 @@ fn grant_to_waiter(buffer: &mut WriteBuffer<'_>, next: HeadWaiter) -> Result<u64
     let HeadWaiter { slot, waiter, ttl } = next;
     queue::remove(buffer, &slot, &waiter)?;
     if waiter.own_session {
-        session::start_holding(buffer, waiter.session(), ttl)?;
+        // A waiter without a call may be dead. It gets its whole TTL when it returns.
+        let has_call = waiter.caller.attachment.is_some();
+        let remaining = if has_call { ttl } else { ttl.min(session::WAITING_TTL) };
+        session::start_holding(buffer, waiter.session(), ttl, remaining)?;
     }
     let caller = waiter.caller.clone();
     let granted = grant(buffer, &slot.name, waiter, ttl)?;

@@ -25,6 +25,8 @@ pub(crate) use recount::recount;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 
 #[cfg(test)]
+mod keep_place_tests;
+#[cfg(test)]
 mod model_tests;
 #[cfg(test)]
 mod sharing_tests;

@@ -21,7 +21,7 @@ pub(super) const WAITERS_MAX: u64 = 10_000;
 /// The call that receives the outcome, and its request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Caller {
-    /// The call that waits for the outcome; a retry replaces it.
+    /// The call that waits for the outcome; a retry replaces it. Absent after a cancel.
     #[prost(message, optional, tag = "1")]
     pub(crate) attachment: Option<Origin>,
     /// The request's id; empty if it has none.
@@ -34,6 +34,9 @@ pub(crate) struct Caller {
     /// The user and the namespace to which the request id belongs.
     #[prost(message, required, tag = "4")]
     pub(crate) requester: Requester,
+    /// Whether the request outlasts its calls, so that a cancel does not end it.
+    #[prost(bool, tag = "5")]
+    pub(crate) keeps_place: bool,
 }
 
 /// A position in a queue.
@@ -254,6 +257,14 @@ pub(super) fn attach(
     }
     waiter.caller.attachment = Some(call);
     save(buffer, slot, waiter);
+}
+
+/// Forgets the call of a queue position, which stays.
+pub(super) fn detach(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, mut waiter: Waiter) {
+    if let Some(call) = waiter.caller.attachment.take() {
+        buffer.delete(call_key(&call));
+    }
+    save(buffer, slot, &waiter);
 }
 
 fn save(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, waiter: &Waiter) {

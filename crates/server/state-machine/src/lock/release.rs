@@ -1,24 +1,25 @@
 //! How grants and waits end: by a release, a cancel, an operator, a timer, or the end of a session.
 //!
 //! A cancel names the call that it revokes. It ends a grant only if no other call that received the
-//! grant may have taken it. A grant that ends without its holder's consent blocks the lock for its
-//! lock delay (rule L10).
+//! grant may have taken it. A request that keeps its place outlasts cancels; its client withdraws it. A
+//! grant that ends without its holder's consent blocks the lock for its lock delay (rule L10).
 
 use super::{
-    acquire::{check_name, held},
+    acquire::{check_name, held, is_uuid},
     grant::{complete, delay_to_wire, hand_over, report_end, schedule_admission},
     holds::{self, Hold, ReceiverRemoval},
     mode::{Mode, Sharing},
-    queue::{self, QueueSlot, Waiter},
+    queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
     core::{
         Command, End, Error, Keyspace, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
         TimerKind, WriteBuffer,
         access::requirement::require_holder,
-        done,
+        done, invalid,
         limits::{OWNER_BYTES_MAX, check_text},
         miscounted,
+        request_id::reused,
         rows::write_buffer,
     },
     dedup,
@@ -42,7 +43,12 @@ impl Command for ReleaseRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require_holder(&self.name, self.fencing_token, require);
+        if self.acquire_request_id.is_empty() {
+            require_holder(&self.name, self.fencing_token, require);
+        } else {
+            // Each user has request ids of its own.
+            require(Requirement::write(Kind::Lock, &self.name));
+        }
     }
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
@@ -50,10 +56,18 @@ impl Command for ReleaseRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
+        let withdraws = !self.acquire_request_id.is_empty();
+        if withdraws && (self.fencing_token != 0 || !is_uuid(&self.acquire_request_id)) {
+            return Err(invalid("to withdraw a request, name it by its UUID, without a token"));
+        }
         check_name(&self.name)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        if !self.acquire_request_id.is_empty() {
+            withdraw(buffer, &self.name, &self.acquire_request_id)?;
+            return done(ReleaseResponse { revision: buffer.head.revision.value() });
+        }
         let hold = holds::find(buffer, &self.name, self.fencing_token)?;
         plant!(WrongTokenReleases => let hold = holds::exclusive(buffer, &self.name)?);
         let Some(hold) = holds::if_valid(buffer, hold)? else {
@@ -66,6 +80,27 @@ impl Command for ReleaseRequest {
         release_grant(buffer, &self.name, &hold)?;
         done(ReleaseResponse { revision: buffer.head.revision.value() })
     }
+}
+
+/// Ends the wait or the grant of the caller's acquire with this id.
+fn withdraw(buffer: &mut WriteBuffer<'_>, name: &str, request_id: &str) -> Result<(), Error> {
+    let requester = buffer.requester();
+    let caller = Caller { request_id: request_id.to_owned(), requester, ..Caller::default() };
+    let withdrawn = refusal(Reason::WaitCancelled, "the request was withdrawn").with("lock", name);
+    let hold = match holds::exclusive(buffer, name)? {
+        Some(hold) => queue::is_same_request(&hold.caller, &caller).then_some(hold),
+        None => holds::find_by_request(buffer, name, &caller)?,
+    };
+    if let Some(slot) = queue::find_by_request(buffer, &caller)? {
+        if slot.name != name {
+            return Err(reused(request_id).into());
+        }
+        cancel_wait(buffer, &slot, withdrawn.clone())?;
+    } else if let Some(hold) = holds::if_valid(buffer, hold)? {
+        release_grant(buffer, name, &hold)?;
+    }
+    // An attempt that is still on its way would get a place that nobody leaves.
+    Ok(dedup::spend(buffer, request_id, &withdrawn.into())?)
 }
 
 /// Cancels the acquire of one call: its position in the queue, or its grant if no other call
@@ -90,10 +125,18 @@ impl Command for CancelAcquire {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let Some(call) = &self.attachment else { return done(Done {}) };
         if let Some(slot) = queue::find_by_call(buffer, call)? {
-            let message = "the waiting call was cancelled";
-            let cancelled = refusal(Reason::WaitCancelled, message).with("lock", &slot.name);
-            cancel_wait(buffer, &slot, cancelled)?;
-        } else if let Some(mut hold) = received_by(buffer, &self.name, call)? {
+            let waiter =
+                queue::load(buffer, &slot)?.expect("every way to a slot is deleted with it");
+            if waiter.caller.keeps_place {
+                queue::detach(buffer, &slot, waiter);
+            } else {
+                let message = "the waiting call was cancelled";
+                let cancelled = refusal(Reason::WaitCancelled, message).with("lock", &slot.name);
+                cancel_wait(buffer, &slot, cancelled)?;
+            }
+        } else if let Some(mut hold) = received_by(buffer, &self.name, call)?
+            && !hold.caller.keeps_place
+        {
             match hold.remove_receiver(call) {
                 ReceiverRemoval::Nothing => {}
                 ReceiverRemoval::One => holds::save(buffer, &self.name, &hold),

@@ -75,7 +75,7 @@ fn grant_in(outcome: &Outcome) -> AcquireResponse {
     }
 }
 
-fn refusal_in(outcome: &Outcome) -> Refusal {
+pub(super) fn refusal_in(outcome: &Outcome) -> Refusal {
     match &outcome.result {
         Some(outcome::Result::Refusal(refusal)) => refusal.clone(),
         other => panic!("not a refusal: {other:?}"),
@@ -99,7 +99,7 @@ pub(super) fn describe(h: &Harness, name: &str) -> Lock {
     lock.expect("a description has its lock")
 }
 
-fn holder_token(h: &Harness, name: &str) -> Option<u64> {
+pub(super) fn holder_token(h: &Harness, name: &str) -> Option<u64> {
     describe(h, name).holder.map(|holder| holder.fencing_token)
 }
 

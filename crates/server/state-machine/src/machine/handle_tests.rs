@@ -452,7 +452,12 @@ fn held(handle: Handle) -> Option<kv::HeldLock> {
 
 fn release(handle: Handle) -> Op {
     let (name, request_id) = (election_lock("x"), String::new());
-    Op::Release(lock::ReleaseRequest { name, fencing_token: handle.id, request_id })
+    Op::Release(lock::ReleaseRequest {
+        name,
+        fencing_token: handle.id,
+        request_id,
+        ..Default::default()
+    })
 }
 
 fn break_lock(handle: Handle) -> Op {

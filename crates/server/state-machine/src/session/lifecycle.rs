@@ -289,15 +289,16 @@ fn user_sessions(user: u64) -> Key {
     Key::of(Table::UserSession).u64(user)
 }
 
-/// Turns a waiter's session into a holder's: its TTL starts with this entry.
+/// Turns a waiter's session into a holder's, which lasts for `remaining` from this entry unless it is renewed.
 pub(crate) fn start_holding(
     buffer: &mut WriteBuffer<'_>,
     session: SessionId,
     ttl: Duration,
+    remaining: Duration,
 ) -> Result<(), StoreError> {
     let mut row = load(buffer, session)?.expect("a waiter leaves its line when its session ends");
     row.ttl_ms = duration::millis(ttl);
-    row.remaining_ms = row.ttl_ms;
+    row.remaining_ms = duration::millis(remaining);
     row.kind = Kind::Holding.into();
     save_started(buffer, session, row);
     Ok(())

@@ -166,6 +166,7 @@ impl Player {
                 name: words.word(1).to_owned(),
                 fencing_token: words.number("token"),
                 request_id: words.request(),
+                ..Default::default()
             }),
             "append" => {
                 let data = words.1[2..].iter().filter(|word| !word.contains('='));

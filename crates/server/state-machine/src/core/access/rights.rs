@@ -347,11 +347,25 @@ impl Rights {
         let user = self.user();
         // A caller that added this grant to its role would become an administrator.
         let advice = if grant.access() == Access::Admin && kind == Kind::Cluster {
-            "ask an administrator"
+            "ask an administrator".to_owned()
+        } else if let Some(own) = self.name_at_home(wanted) {
+            format!("the names of its namespace have a prefix, so use {own:?}")
         } else {
-            "add it to one of its roles"
+            "add it to one of its roles".to_owned()
         };
         let message = format!("user {user:?} lacks the grant {grant}: {advice}");
         refusal(Reason::PermissionDenied, message).with("user", user).with("grant", grant)
+    }
+
+    /// The wanted name with the prefix of the user's namespace, if the access to that is allowed.
+    fn name_at_home(&self, wanted: &RequiredAccess<'_>) -> Option<String> {
+        let name = str::from_utf8(wanted.names.first()).ok()?;
+        if name.len() > QUOTED_BYTES_MAX {
+            return None;
+        }
+        let own = format!("{}/{name}", self.home.as_ref()?.name);
+        let names = if wanted.names.is_exact() { Names::exact(&own) } else { Names::prefix(&own) };
+        let is_allowed = self.allows(&RequiredAccess::new(wanted.access, wanted.kind, names));
+        is_allowed.then_some(own)
     }
 }
