@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -22,14 +21,14 @@ import (
 
 const (
 	requestIDsMax = 4
-	// Another node is asked too if there is no response in a quarter of the remaining time, or in this.
+	// Another node is asked too if the first completes no call in a quarter of the remaining time, or in this.
 	silenceMax = 2 * time.Second
 	// A waiting call that was cut or refused only after this time was established, and begins a new outage.
 	cutAfter     = time.Second
 	refusedAfter = 10 * time.Second
-	// How often a call that waits in a queue looks for a new JWT.
-	tokenWatchPause = 250 * time.Millisecond
-	forever         = 100 * 365 * 24 * time.Hour
+	// The calls of a client in flight, apart from those that wait at their node. Further ones wait here.
+	callsMax = 512
+	forever  = 100 * 365 * 24 * time.Hour
 )
 
 var never = time.Now().Add(forever)
@@ -76,6 +75,13 @@ func call[R proto.Message](ctx context.Context, c *Client, request proto.Message
 	draws := id != nil && requestIDOf(request) == ""
 	waitEnds := endOfWait(request)
 	deadline := earliest(latest(waitEnds, time.Now()).Add(c.timeout), never)
+	// A consumer's extension is a renewal, which no other call may delay.
+	if _, extends := request.(*groupv1.ExtendRequest); !extends && !waits(request, waitEnds) {
+		if err := c.enterFlight(ctx, deadline); err != nil {
+			return none, err
+		}
+		defer func() { <-c.inFlight }()
+	}
 	for drawn := 1; ; drawn++ {
 		if draws {
 			request.ProtoReflect().Set(id, protoreflect.ValueOfString(c.ids.draw()))
@@ -93,6 +99,25 @@ func call[R proto.Message](ctx context.Context, c *Client, request proto.Message
 			return none, result.err
 		}
 	}
+}
+
+// enterFlight waits until the client has fewer than callsMax calls in flight, and counts this one.
+// It leaves a quarter of the time for the call, whose outcome would otherwise be unknown.
+func (conn *connection) enterFlight(ctx context.Context, deadline time.Time) *Error {
+	select {
+	case conn.inFlight <- struct{}{}:
+		return nil
+	case <-time.After(time.Until(deadline) / 4 * 3):
+		return unavailable("the call was not sent in time, because the client has %d in flight", callsMax)
+	case <-ctx.Done():
+		return interrupted(ctx)
+	}
+}
+
+// waits reports whether a node may keep the request waiting: in a queue, for events or for a materialized view.
+func waits(request proto.Message, waitEnds time.Time) bool {
+	view, _ := request.(interface{ GetMinPosition() uint64 })
+	return waitEnds.After(time.Now()) || view != nil && view.GetMinPosition() > 0
 }
 
 func fieldOf(message proto.Message, name protoreflect.Name) protoreflect.FieldDescriptor {
@@ -131,8 +156,6 @@ type attemptResult struct {
 	response proto.Message
 	cluster  string
 	err      *Error
-	// Whether a request that this attempt has replaced may have taken effect.
-	inDoubt bool
 }
 
 // attempts is the state of one call with one request id. Only the caller's goroutine uses it.
@@ -149,7 +172,8 @@ type attempts struct {
 	ctxEnds   time.Time           // The deadline of the caller's context.
 	flying    map[*node]time.Time // When each attempt in flight was sent.
 	results   chan attemptResult
-	next      time.Time // When to start another attempt.
+	next      time.Time     // When to start another attempt.
+	silence   time.Duration // After so long without a sign of the last attempt's node, another is asked too.
 	inDoubt   bool
 	last      *Error
 	failures  int
@@ -188,7 +212,6 @@ func (a *attempts) run(ctx context.Context) attemptResult {
 			if ctx.Err() != nil {
 				break
 			}
-			a.inDoubt = a.inDoubt || result.inDoubt
 			if result.err = a.failed(result.node, result.err); result.err != nil {
 				return result
 			}
@@ -214,7 +237,12 @@ func (a *attempts) isEndless() bool { return a.deadline.Equal(never) }
 
 // launch starts an attempt, or returns a channel that is closed when another node is ready for one.
 func (a *attempts) launch(ctx context.Context) <-chan struct{} {
-	nodes := a.c.nodes
+	nodes, now := a.c.nodes, time.Now()
+	// A node that completes other calls is only slow, and a repetition would add to the load.
+	if nodes.isServing(a.flying, now.Add(-a.silence)) {
+		a.next = now.Add(a.silence)
+		return nil
+	}
 	n, ready := nodes.pick(true, a.flying)
 	if n == nil {
 		return ready
@@ -222,15 +250,12 @@ func (a *attempts) launch(ctx context.Context) <-chan struct{} {
 	for silent := range a.flying {
 		nodes.avoid(silent)
 	}
-	now := time.Now()
 	a.flying[n] = now
-	// A node that waits for a materialized view is not silent either.
-	view, _ := a.request.(interface{ GetMinPosition() uint64 })
-	waits := a.waitEnds.After(now) || view != nil && view.GetMinPosition() > 0
-	a.next = never
+	waits := waits(a.request, a.waitEnds)
+	a.next, a.silence = never, max(min(earliest(a.deadline, a.ctxEnds).Sub(now)/4, silenceMax), 50*time.Millisecond)
 	// A probe may need the whole timeout to find a frozen node, so a read asks another one in any case.
 	if a.method.effect == effectRead || !waits && a.method.effect != effectOnce {
-		a.next = now.Add(max(min(earliest(a.deadline, a.ctxEnds).Sub(now)/4, silenceMax), 50*time.Millisecond))
+		a.next = now.Add(a.silence)
 	}
 	// The attempt may outlive the call, after which the caller may modify the request.
 	request := proto.Clone(a.request)
@@ -252,58 +277,18 @@ func (a *attempts) send(ctx context.Context, n *node, request proto.Message, wai
 		ctx, cancel = context.WithDeadline(ctx, a.deadline)
 		defer cancel()
 	}
-	conn := n.calls
+	nodes, l := a.c.nodes, laneCalls
 	if waits {
-		conn = n.waits
+		l = laneWaits
 		var stop func()
-		ctx, stop = a.c.nodes.watch(ctx, n)
+		ctx, stop = nodes.watch(ctx, n)
 		defer stop()
 	}
-	if token := a.c.nodes.token; waits && a.method.effect == effectWrite && token != nil && token.isRenewable() {
-		return a.sendAcrossTokens(ctx, n, request, token)
-	}
-	return a.sendOnce(ctx, n, conn, request)
-}
-
-func (a *attempts) sendOnce(ctx context.Context, n *node, conn *grpc.ClientConn, request proto.Message) attemptResult {
 	result := attemptResult{node: n, response: a.response.New().Interface()}
-	result.cluster, result.err = a.c.nodes.unary(ctx, n, conn, a.method.path, request, result.response, a.origins)
+	if result.cluster, result.err = nodes.unary(ctx, n, l, a.method.path, request, result.response, a.origins); result.err == nil {
+		nodes.succeeded(n)
+	}
 	return result
-}
-
-// sendAcrossTokens repeats a waiting call with each new JWT, and so keeps the position in the queue that
-// it would lose at the expiry. The end of ctx cancels the requests that remain.
-func (a *attempts) sendAcrossTokens(ctx context.Context, n *node, request proto.Message, token *credential) attemptResult {
-	start := func() <-chan attemptResult {
-		repeated, done := proto.Clone(request), make(chan attemptResult, 1)
-		setWait(repeated, a.waitEnds)
-		go func() { done <- a.sendOnce(ctx, n, n.waits, repeated) }()
-		return done
-	}
-	sent, inDoubt := token.current(), false
-	for old := start(); ; {
-		select {
-		case result := <-old:
-			result.inDoubt = inDoubt
-			return result
-		case <-time.After(tokenWatchPause):
-		}
-		current := token.current()
-		if current == sent {
-			continue
-		}
-		replacement := start()
-		select {
-		case result := <-old:
-			// Even after a grant the repetition must run, because a node revokes what it cannot deliver.
-			old, sent, inDoubt = replacement, current, inDoubt || result.err == nil
-		case result := <-replacement:
-			if result.err == nil || result.err.Code != codes.Unauthenticated && result.err.Reason != ReasonTokenNotChecked {
-				result.inDoubt = true
-				return result
-			}
-		}
-	}
 }
 
 // failed schedules the next attempt, or returns the error of the call.
@@ -334,7 +319,8 @@ func (a *attempts) failed(n *node, err *Error) *Error {
 		}
 	}
 	a.failures++
-	if a.faults++; !err.isFault() {
+	// A proxy cuts a call that has waited for long. That is no fault of a node.
+	if a.faults++; !err.isFault() || lasted >= cutAfter && waits(a.request, a.waitEnds) {
 		a.faults = 0
 	}
 	count, pause := a.c.nodes.count(), backoff(a.failures)

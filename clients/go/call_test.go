@@ -280,6 +280,7 @@ func TestARenewalPassesAConnectionThatIsFullOfStreamsOrWaits(t *testing.T) {
 			if call.method == "Acquire" {
 				return call.SendMsg(&lockv1.AcquireResponse{Ttl: durationpb.New(time.Hour)})
 			}
+			call.RecvMsg(&emptypb.Empty{})
 			return call.SendMsg(&emptypb.Empty{})
 		}, grpc.MaxConcurrentStreams(streamsMax))}})
 		lock := mustAcquire(t, c, "l")
@@ -287,7 +288,7 @@ func TestARenewalPassesAConnectionThatIsFullOfStreamsOrWaits(t *testing.T) {
 			go occupy(ctx, c)
 			<-arrived
 		}
-		check(t, errorOf(lock.lease.renew(ctx)))
+		check(t, errorOf(lock.lease.renew(ctx, time.Hour)))
 	}
 }
 

@@ -14,6 +14,7 @@
 //	_, err = c.KV.Put(lock.Context(), "report/state", []byte("done"), quorate.RequireLock(lock))
 //
 // A call tries all nodes until its context ends or [Options.Timeout] passes, and takes effect at most once.
+// A client has at most 512 calls in flight; further ones wait within that time.
 // If it cannot find out whether a change has taken effect, its error matches [ErrUnknownOutcome].
 // A refusal matches its [Reason], and [errors.As] gives the [*Error] with the facts.
 //
@@ -88,6 +89,9 @@ type Client struct {
 // connection is what a client shares with its views.
 type connection struct {
 	nodes            *nodes
+	renewals         *renewals
+	inFlight         chan struct{} // Has an element for each call in flight.
+	leases           leases
 	ids              requestIDs
 	log              *slog.Logger
 	timeout          time.Duration
@@ -100,7 +104,7 @@ type connection struct {
 	entry           sync.Mutex
 }
 
-// New returns a client, which connects in the background. It fails only if an option is wrong.
+// New returns a client, which connects at its first call. It fails only if an option is wrong.
 // It ignores the environment; see [FromEnv].
 func New(o Options) (*Client, error) {
 	if len(o.Endpoints) == 0 {
@@ -122,19 +126,21 @@ func New(o Options) (*Client, error) {
 	closed, endClose := context.WithCancelCause(context.Background())
 	c := &connection{
 		nodes:            &nodes{closed: closed, tls: security, token: token, changed: make(chan struct{})},
+		inFlight:         make(chan struct{}, callsMax),
 		log:              log,
 		timeout:          cmp.Or(o.Timeout, 5*time.Second),
 		reconnectTimeout: min(cmp.Or(o.ReconnectTimeout, forever), forever),
 		closing:          closing,
 		closed:           closed,
 	}
+	c.renewals = &renewals{nodes: c.nodes, queued: make(chan struct{}, 1), patience: 1}
 	c.close = sync.OnceFunc(func() {
 		c.entry.Lock()
 		beginClose(ErrClosed)
 		c.entry.Unlock()
 		c.tasks.Wait()
 		endClose(ErrClosed)
-		c.nodes.wait()
+		c.nodes.disconnect()
 	})
 	for _, endpoint := range o.Endpoints {
 		if err := c.nodes.add(endpoint); err != nil {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	discoveryv1 "quorate.example/client/pb/discovery/v1"
+	sessionv1 "quorate.example/client/pb/session/v1"
 )
 
 const instanceTTLDefault = 10 * time.Second
@@ -56,6 +57,8 @@ type RegisterOptions struct {
 	ID string
 	// TTL is how long the instance outlasts its process: 1 s to 24 h, by default 10 s.
 	TTL time.Duration
+	// Session binds the instance to a session, in place of a TTL. The instance ends with it.
+	Session *Session
 	// Zone and Version are labels for clients.
 	Zone, Version string
 	// Weight is the instance's share in load balancing: 1 to 65,535, by default 1.
@@ -72,6 +75,7 @@ type RegisterOptions struct {
 // If another process has registered the same id, it stays out until that one has left. Goroutines can share it.
 type Registration struct {
 	client      *Client
+	session     *Session
 	service, id string
 	stop        context.CancelFunc
 	stopped     chan struct{} // Closed once the renewals have ended.
@@ -89,6 +93,7 @@ type Registration struct {
 
 // Register keeps an instance at HOST:PORT registered until [Registration.Close] or [Client.Close].
 // ctx limits only the first registration. After [ErrUnknownOutcome], an instance may exist until its TTL ends.
+// One in a session is removed in the background, unless the request has its own id.
 func (d *Discovery) Register(ctx context.Context, service, address string, options RegisterOptions) (*Registration, error) {
 	c := d.client
 	request := &discoveryv1.RegisterRequest{
@@ -103,21 +108,30 @@ func (d *Discovery) Register(ctx context.Context, service, address string, optio
 		Probe:      proto.CloneOf(options.Probe),
 		RequestId:  asUUID(options.RequestID),
 	}
+	if options.Session != nil {
+		request.SessionId, request.Ttl = options.Session.id, nil
+	}
 	if !c.enter() {
 		return nil, interrupted(c.closing)
 	}
 	first, cancel := endWith(ctx, c.closing)
 	defer cancel()
 	sent := time.Now()
-	response, err := Call[*discoveryv1.RegisterResponse](first, c, request)
-	if err != nil {
+	response, err := call[*discoveryv1.RegisterResponse](first, c, request)
+	if options.Session != nil && options.RequestID == "" && errors.Is(err, ErrUnknownOutcome) {
+		go func() {
+			defer c.tasks.Done()
+			_ = release(context.WithoutCancel(ctx), options.Session, func(ctx context.Context) error { return d.withdraw(ctx, request) })
+		}()
+		return nil, withoutID(err)
+	} else if err != nil {
 		c.tasks.Done()
 		return nil, err
 	}
 	// A later registration is another change, and needs another request id.
 	request.InstanceId, request.RegistrationId, request.RequestId = response.InstanceId, response.RegistrationId, ""
 	r := &Registration{
-		client: c, service: service, id: response.InstanceId, number: response.RegistrationId,
+		client: c, session: options.Session, service: service, id: response.InstanceId, number: response.RegistrationId,
 		request: request, slot: make(chan struct{}, 1), stopped: make(chan struct{}),
 	}
 	detached := context.WithoutCancel(ctx)
@@ -131,6 +145,17 @@ func (d *Discovery) Register(ctx context.Context, service, address string, optio
 		}
 	}()
 	return r, nil
+}
+
+// withdraw ends an instance that a failed request may have registered. The same id gets it again.
+func (d *Discovery) withdraw(ctx context.Context, request *discoveryv1.RegisterRequest) error {
+	registered, err := call[*discoveryv1.RegisterResponse](ctx, d.client, request)
+	if err == nil {
+		_, err = call[*discoveryv1.DeregisterResponse](ctx, d.client, &discoveryv1.DeregisterRequest{
+			Service: request.Service, InstanceId: registered.InstanceId, RegistrationId: registered.RegistrationId,
+		})
+	}
+	return err
 }
 
 // ID returns the instance's id.
@@ -182,7 +207,7 @@ func (r *Registration) Close(ctx context.Context) error {
 		}
 		r.stop()
 		<-r.stopped
-		r.closeErr = withoutID(r.deregister(context.WithoutCancel(ctx)))
+		r.closeErr = withoutID(release(context.WithoutCancel(ctx), r.session, r.deregister))
 	})
 	return r.closeErr
 }
@@ -197,11 +222,11 @@ func (r *Registration) change(ctx context.Context, apply func() error) error {
 	}
 }
 
-func (r *Registration) renew(ctx context.Context) (time.Duration, error) {
-	request := &discoveryv1.RenewRequest{Service: r.service, InstanceId: r.id, RegistrationId: r.number}
-	renewed, err := call[*discoveryv1.RenewResponse](ctx, r.client, request)
+func (r *Registration) renew(ctx context.Context, ttl time.Duration) (time.Duration, error) {
+	instance := &discoveryv1.RenewRequest{Service: r.service, InstanceId: r.id, RegistrationId: r.number}
+	ttl, err := r.client.renewals.renew(ctx, &sessionv1.KeepAliveRequest{Instance: instance}, ttl)
 	if !errors.Is(err, ReasonInstanceNotFound) {
-		return renewed.GetTtl().AsDuration(), err
+		return ttl, err
 	}
 	r.client.log.Warn("registering an instance again", "service", r.service, "instance", r.id)
 	var registered *discoveryv1.RegisterResponse

@@ -22,12 +22,13 @@ type Leadership struct {
 }
 
 // Campaign waits until the caller leads an election, whose name has 1 to 503 bytes. Observers then see
-// value, such as an address, of at most 1,024 bytes. It takes [TTL], [Owner], [Wait] and [LockDelay], and
+// value, such as an address, of at most 1,024 bytes. It takes each [CampaignOption], and
 // is otherwise like [Locks.Acquire].
 func (es *Elections) Campaign(ctx context.Context, name, value string, options ...CampaignOption) (*Leadership, error) {
 	terms := lockTerms(name, options)
 	request := &electionv1.CampaignRequest{
 		Name: name, Value: value, Ttl: terms.Ttl, Wait: terms.Wait, Owner: terms.Owner, LockDelay: terms.LockDelay,
+		SessionId: terms.SessionId, KeepPlace: terms.KeepPlace,
 	}
 	leadership := &Leadership{name: name}
 	lock := &leadership.lock
@@ -35,14 +36,16 @@ func (es *Elections) Campaign(ctx context.Context, name, value string, options .
 	lock.lease, err = hold(ctx, es.c, grant{
 		label:   fmt.Sprintf("the leadership of %q", name),
 		request: request,
+		session: terms.session,
 		acquire: func(ctx context.Context) (time.Duration, error) {
 			won, err := call[*electionv1.CampaignResponse](ctx, es.c, request)
 			lock.name, lock.token = won.GetLock(), won.GetFencingToken()
 			return won.GetTtl().AsDuration(), err
 		},
-		renew: func(ctx context.Context) (time.Duration, error) {
-			renewed, err := call[*electionv1.RenewResponse](ctx, es.c, &electionv1.RenewRequest{Name: name, FencingToken: lock.token})
-			return renewed.GetTtl().AsDuration(), err
+		renew: lock.renewal(es.c),
+		withdraw: func(ctx context.Context) error {
+			_, err := call[*electionv1.ResignResponse](ctx, es.c, &electionv1.ResignRequest{Name: name, CampaignRequestId: request.RequestId})
+			return err
 		},
 		release: func(ctx context.Context) error {
 			_, err := call[*electionv1.ResignResponse](ctx, es.c, &electionv1.ResignRequest{Name: name, FencingToken: lock.token})

@@ -87,6 +87,7 @@ func TestNewConnectionsUseRotatedCertificatesOrElseTheLastValidOnes(t *testing.T
 	o := Options{Endpoints: cluster.Endpoints(), TLSFiles: TLSFiles{CA: link + "/ca.pem", Cert: link + "/node.pem", Key: link + "/node-key.pem"}}
 	rotateTo(start())
 	c := connect(t, o)
+	go c.KV.Get(testContext(t), "connects")
 	quoratetest.Eventually(t, "the client rejects the node's certificate", func() bool {
 		return strings.Contains(c.nodes.unreachable().Message, "unknown authority")
 	})

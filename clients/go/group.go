@@ -4,6 +4,7 @@ package quorate
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 )
 
 // Groups gives each event to one consumer of a group, and again until it is acknowledged. It is
-// [Client.Groups]. All methods but Create fail with [ReasonGroupNotFound] if the group does not exist.
+// [Client.Groups]. All methods but Create and Declare fail with [ReasonGroupNotFound] if the group does not exist.
 type Groups struct{ client *Client }
 
 // A Strategy is how a group distributes its events.
@@ -77,6 +78,26 @@ func (g *Groups) Create(ctx context.Context, group string, options GroupOptions)
 		request.Group.AckTimeout = durationpb.New(options.AckTimeout)
 	}
 	_, err := call[*groupv1.CreateResponse](ctx, g.client, request)
+	return err
+}
+
+// Declare creates a group, or gives an existing one this AckTimeout and MaxAttempts. Call it at each start of a
+// worker. The group keeps its position, and the settings that are zero. A change needs the right to administer it.
+// Declare fails with [ReasonGroupExists] if the group has another stream, other filters or another strategy.
+func (g *Groups) Declare(ctx context.Context, group string, options GroupOptions) error {
+	if err := g.Create(ctx, group, options); !errors.Is(err, ReasonGroupExists) {
+		return err
+	}
+	update := &groupv1.UpdateRequest{Group: group, MaxAttempts: options.MaxAttempts}
+	if options.AckTimeout != 0 {
+		update.AckTimeout = durationpb.New(options.AckTimeout)
+	}
+	// Without those two, it fails if the group differs in anything else.
+	options.AckTimeout, options.MaxAttempts = 0, 0
+	if err := g.Create(ctx, group, options); err != nil {
+		return err
+	}
+	_, err := call[*groupv1.UpdateResponse](ctx, g.client, update)
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"sync"
 	"time"
@@ -17,10 +18,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const (
-	renewalTimeoutMin = 250 * time.Millisecond
-	confirmationPause = 250 * time.Millisecond
-)
+// retryPause is the time before a failed confirmation or release is repeated.
+const retryPause = 250 * time.Millisecond
+
+// processStart is the origin of the slots for renewals.
+var processStart = time.Now()
 
 // claimed returns the part of a TTL that the client relies on. Clocks may differ in speed by a twentieth.
 func claimed(ttl time.Duration) time.Duration { return ttl - ttl/20 }
@@ -31,37 +33,84 @@ func processName() string {
 	return fmt.Sprintf("%.200s pid %d", host, os.Getpid())
 }
 
-// renewal extends a grant, and returns its TTL.
-type renewal func(context.Context) (time.Duration, error)
+// renewal extends a grant that has this TTL, and returns its new one.
+type renewal func(ctx context.Context, ttl time.Duration) (time.Duration, error)
+
+// renewalTime returns when a confirmation that was requested at sent is renewed: after a quarter to a third of its
+// TTL, at the start of a slot. So the renewals of a process leave together, and those of many processes do not.
+func renewalTime(sent time.Time, ttl time.Duration) time.Time {
+	slot := max(ttl/12, 25*time.Millisecond)
+	last := sent.Add(4 * slot)
+	return last.Add(-(last.Sub(processStart)%slot + slot) % slot)
+}
 
 // keepRenewing renews a grant that was requested at sent until ctx ends, and reports each result.
 func keepRenewing(ctx context.Context, sent time.Time, ttl time.Duration, renew renewal, report func(sent time.Time, ttl time.Duration, err error)) {
-	// Clients that started together do not renew together.
-	for pause := between(ttl/4, ttl/3); sleep(ctx, time.Until(sent.Add(pause))); {
+	for due := renewalTime(sent, ttl); sleep(ctx, time.Until(due)); {
 		sent = time.Now()
-		limited, cancel := context.WithTimeout(ctx, max(ttl/3, renewalTimeoutMin))
-		renewed, err := renew(limited)
-		cancel()
+		renewed, err := renew(ctx, ttl)
 		if ctx.Err() != nil {
 			return
 		}
 		if err == nil {
-			ttl, pause = renewed, max(between(renewed/4, renewed/3), 50*time.Millisecond)
+			ttl, due = renewed, renewalTime(sent, renewed)
 		} else {
-			pause = min(max(ttl/10, 50*time.Millisecond), 5*time.Second)
-			pause = between(pause/2, pause)
+			pause := min(max(ttl/10, 50*time.Millisecond), 5*time.Second)
+			due = sent.Add(between(pause/2, pause))
 		}
 		report(sent, ttl, err)
 	}
+}
+
+// release calls send. What is bound to the caller's session does not expire by itself, so after a failure the
+// call is repeated in the background, until the cluster answers or the session ends.
+func release(ctx context.Context, session *Session, send func(context.Context) error) error {
+	mayPass := func(err error) bool { return err != nil && (asError(err).isTransient() || asError(err).awaitsToken) }
+	err := send(ctx)
+	if session != nil && mayPass(err) {
+		go func() {
+			for alive := session.Context(); sleep(alive, retryPause) && mayPass(send(alive)); {
+			}
+		}()
+	}
+	return err
 }
 
 // grant has the calls for one lock, leadership or session. They never run concurrently with acquire.
 type grant struct {
 	label   string
 	request proto.Message
-	acquire renewal // Sends request.
+	session *Session                                     // The caller's session, if it is bound to one.
+	acquire func(context.Context) (time.Duration, error) // Sends request, and returns the TTL.
 	renew   renewal
 	release func(context.Context) error
+	// Ends what request has got or may still get, although acquire has failed.
+	withdraw func(context.Context) error
+}
+
+// leases has the live leases of a client. Timers do not advance while the machine is suspended, so one goroutine
+// checks their deadlines each second.
+type leases struct {
+	mu  sync.Mutex
+	all map[*lease]bool // Nil until the first lease has started that goroutine.
+}
+
+func (ls *leases) add(l *lease) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if ls.all == nil {
+		ls.all = map[*lease]bool{}
+		go ls.check(l.c.closing)
+	}
+	ls.all[l] = true
+}
+
+func (ls *leases) check(closing context.Context) {
+	for sleep(closing, time.Second) {
+		ls.mu.Lock()
+		maps.DeleteFunc(ls.all, func(l *lease, _ bool) bool { return l.remaining() == 0 })
+		ls.mu.Unlock()
+	}
 }
 
 // lease is a grant that guards work, so that its loss is reported.
@@ -75,6 +124,7 @@ type lease struct {
 
 	mu          sync.Mutex
 	validUntil  time.Time
+	expiry      *time.Timer // Ends the context at validUntil.
 	lastFailure string
 }
 
@@ -86,27 +136,40 @@ func hold(ctx context.Context, c *Client, g grant) (*lease, error) {
 	l := &lease{grant: g, c: c}
 	waiting, cancel := endWith(ctx, c.closing)
 	defer cancel()
+	g.session.awaitWithdrawal(waiting, g.label)
 	sent, ttl, undo, err := l.obtain(waiting)
 	if err != nil {
+		withdrawn := g.session.beginWithdrawal(g.label)
 		go func() {
 			defer c.tasks.Done()
+			defer withdrawn()
 			if undo != nil {
 				// If this fails too, the grant expires.
-				_ = undo(context.WithoutCancel(ctx))
+				_ = release(context.WithoutCancel(ctx), g.session, undo)
 			}
 		}()
 		return nil, err
 	}
 	l.validUntil = sent.Add(claimed(ttl))
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
-	go func() {
-		defer c.tasks.Done()
-		var renewals sync.WaitGroup
-		renewals.Go(func() { keepRenewing(l.ctx, sent, ttl, l.renew, l.renewed) })
-		l.watch()
-		renewals.Wait()
-	}()
+	l.expiry = time.AfterFunc(time.Until(l.validUntil), func() { l.remaining() })
+	c.leases.add(l)
+	go l.keep(sent, ttl)
 	return l, nil
+}
+
+// keep renews the grant until it ends, and releases it if the client is closed first.
+func (l *lease) keep(sent time.Time, ttl time.Duration) {
+	defer l.c.tasks.Done()
+	stop := context.AfterFunc(l.c.closing, func() { l.cancel(fmt.Errorf("%s is %w: %w", l.label, ErrLost, ErrClosed)) })
+	if l.session != nil {
+		defer context.AfterFunc(l.session.lease.ctx, func() { l.remaining() })()
+	}
+	keepRenewing(l.ctx, sent, ttl, l.renew, l.renewed)
+	l.expiry.Stop()
+	if !stop() {
+		_ = l.close(l.ctx)
+	}
 }
 
 // obtain returns the time from which the TTL counts. After an error, undo ends a grant that may exist.
@@ -114,14 +177,17 @@ func (l *lease) obtain(ctx context.Context) (sent time.Time, ttl time.Duration, 
 	waitEnds := endOfWait(l.request)
 	for isLast := false; ; isLast = !time.Now().Before(waitEnds) {
 		sent = time.Now()
-		if ttl, err = l.acquire(ctx); errors.Is(err, ErrUnknownOutcome) {
-			if ctx.Err() != nil {
+		if ttl, err = l.acquire(ctx); err != nil {
+			isUnknown := errors.Is(err, ErrUnknownOutcome)
+			// A place that a refused call has kept would stay as long as the caller's session.
+			if isUnknown || l.session != nil {
+				undo = l.withdraw
+			}
+			if isUnknown && ctx.Err() != nil {
 				// The grant is undone, so the caller has no outcome to find out.
 				err = interrupted(ctx)
 			}
-			return sent, ttl, l.withdraw, withoutID(err)
-		} else if err != nil {
-			return sent, ttl, nil, err
+			return sent, ttl, undo, withoutID(err)
 		}
 		sent, ttl, err = l.confirm(ctx, sent, ttl, waitEnds)
 		if err == nil || isLast || !asError(err).isGone() {
@@ -133,18 +199,24 @@ func (l *lease) obtain(ctx context.Context) (sent time.Time, ttl time.Duration, 
 	}
 }
 
-// confirm renews a grant after a wait in the queue, because the time of such a grant is unknown.
+// confirm renews a grant after a wait in the queue, because the time of such a grant is unknown. So is the last
+// renewal of the caller's session.
 func (l *lease) confirm(ctx context.Context, sent time.Time, ttl time.Duration, waitEnds time.Time) (time.Time, time.Duration, error) {
-	if time.Since(sent) < ttl/3 {
+	if time.Since(sent) < ttl/3 && l.session == nil {
 		return sent, ttl, nil
 	}
 	givesUpAt := never
 	for {
 		sent = time.Now()
-		ttl, err := l.renew(ctx)
+		limited, cancel := context.WithTimeoutCause(ctx, l.c.timeout, unavailable("no response within %v", l.c.timeout))
+		renewed, err := l.renew(limited, ttl)
+		if err != nil && ctx.Err() == nil && limited.Err() != nil {
+			err = context.Cause(limited)
+		}
+		cancel()
 		if err == nil {
 			// At least the time for one more renewal must remain.
-			if time.Since(sent) < ttl*2/3 {
+			if ttl = renewed; time.Since(sent) < ttl*2/3 {
 				return sent, ttl, nil
 			}
 			givesUpAt = never
@@ -154,34 +226,8 @@ func (l *lease) confirm(ctx context.Context, sent time.Time, ttl time.Duration, 
 		if e := asError(err); !e.isTransient() || e.isFault() || time.Now().After(givesUpAt) {
 			return sent, ttl, e.unchanged()
 		}
-		if !sleep(ctx, confirmationPause) {
+		if !sleep(ctx, retryPause) {
 			return sent, ttl, interrupted(ctx)
-		}
-	}
-}
-
-// withdraw ends a request whose grant may have crossed its failure. The same id gets the grant again,
-// or ends the wait.
-func (l *lease) withdraw(ctx context.Context) error {
-	if fieldOf(l.request, "wait") != nil {
-		setWait(l.request, time.Now())
-	}
-	if _, err := l.acquire(ctx); err != nil {
-		return err
-	}
-	return l.release(ctx)
-}
-
-// watch ends the context at the local deadline, and releases the grant if the client is closed first.
-func (l *lease) watch() {
-	for left := l.remaining(); left > 0; left = l.remaining() {
-		select {
-		// Timers do not advance while the machine is suspended.
-		case <-time.After(min(left, time.Second)):
-		case <-l.ctx.Done():
-		case <-l.c.closing.Done():
-			l.cancel(fmt.Errorf("%s is %w: %w", l.label, ErrLost, ErrClosed))
-			_ = l.close(l.ctx)
 		}
 	}
 }
@@ -195,6 +241,10 @@ func (l *lease) remaining() time.Duration {
 
 func (l *lease) remainingLocked() time.Duration {
 	if l.ctx.Err() != nil {
+		return 0
+	}
+	if l.session != nil && l.session.lease.ctx.Err() != nil {
+		l.lose("its session has ended")
 		return 0
 	}
 	// Go's monotonic clock may stop while the machine is suspended, so the wall clock counts too.
@@ -215,6 +265,7 @@ func (l *lease) renewed(sent time.Time, ttl time.Duration, err error) {
 		// A late confirmation changes nothing, because the grant was not certain in between.
 	case err == nil:
 		l.validUntil, l.lastFailure = latest(l.validUntil, sent.Add(claimed(ttl))), ""
+		l.expiry.Reset(time.Until(l.validUntil))
 	case asError(err).isGone() || asError(err).isDeniedPermanently():
 		l.lose(err.Error())
 	default:
@@ -235,7 +286,7 @@ func (l *lease) end(ctx context.Context) error {
 	}
 	l.remaining()
 	l.cancel(nil)
-	err := withoutID(l.release(ctx))
+	err := withoutID(release(ctx, l.session, l.release))
 	if loss := context.Cause(l.ctx); errors.Is(loss, ErrLost) {
 		return loss
 	}

@@ -12,15 +12,22 @@ import (
 
 	kvv1 "quorate.example/client/pb/kv/v1"
 	lockv1 "quorate.example/client/pb/lock/v1"
+	sessionv1 "quorate.example/client/pb/session/v1"
 )
 
 // Locks grants locks in the order of the requests.
 type Locks struct{ c *Client }
 
 // A LockOption is [Shared], [Permits], or a [CampaignOption].
-type LockOption interface{ applyToLock(*lockv1.AcquireRequest) }
+type LockOption interface{ applyToLock(*terms) }
 
-// A CampaignOption is [Wait], [LockDelay], or a [SessionOption]. Locks take it too.
+// terms are the options of a lock, a campaign or a session.
+type terms struct {
+	*lockv1.AcquireRequest
+	session *Session
+}
+
+// A CampaignOption is [Wait], [LockDelay], [InSession], or a [SessionOption]. Locks take it too.
 type CampaignOption interface {
 	LockOption
 	fitsCampaign()
@@ -34,15 +41,13 @@ type SessionOption interface {
 
 type grantOption func(*lockv1.AcquireRequest)
 
-func (o grantOption) applyToLock(request *lockv1.AcquireRequest) { o(request) }
-func (grantOption) fitsCampaign()                                {}
-func (grantOption) fitsSession()                                 {}
+func (o grantOption) applyToLock(t *terms) { o(t.AcquireRequest) }
+func (grantOption) fitsCampaign()          {}
+func (grantOption) fitsSession()           {}
 
 type permitsOption uint32
 
-func (count permitsOption) applyToLock(request *lockv1.AcquireRequest) {
-	request.Permits = uint32(count)
-}
+func (count permitsOption) applyToLock(t *terms) { t.Permits = uint32(count) }
 
 // A TTLOption is a [TTL]. Locks, campaigns, sessions and puts take it.
 type TTLOption interface {
@@ -87,12 +92,21 @@ func Shared() LockOption {
 // Permits takes one permit of a semaphore with this many; 1 to 1,000.
 func Permits(count uint32) LockOption { return permitsOption(count) }
 
-func lockTerms[O LockOption](name string, options []O) *lockv1.AcquireRequest {
-	request := &lockv1.AcquireRequest{Name: name, Owner: processName()}
+func lockTerms[O LockOption](name string, options []O) terms {
+	t := terms{AcquireRequest: &lockv1.AcquireRequest{Name: name, Owner: processName()}}
 	for _, option := range options {
-		option.applyToLock(request)
+		option.applyToLock(&t)
 	}
-	return request
+	t.KeepPlace = t.Wait == nil || t.Wait.AsDuration() > 0
+	return t
+}
+
+// renewal renews a lock, or the lock of an election, on the client's stream.
+func (l *Lock) renewal(c *Client) renewal {
+	return func(ctx context.Context, ttl time.Duration) (time.Duration, error) {
+		lock := &lockv1.RenewRequest{Name: l.name, FencingToken: l.token}
+		return c.renewals.renew(ctx, &sessionv1.KeepAliveRequest{Lock: lock}, ttl)
+	}
 }
 
 // Lock is a lock that the client renews until it is released or lost. It is not reentrant.
@@ -103,25 +117,28 @@ type Lock struct {
 }
 
 // Acquire waits in the queue of a lock, whose name has 1 to 512 bytes, until it is granted.
-// It keeps its position if a node fails. ctx limits only the wait, not how long the lock is held.
+// It keeps its position if a node fails or a proxy cuts the call. ctx limits only the wait, not how long the lock is held.
 func (ls *Locks) Acquire(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
 	// To the cluster, no permits mean an exclusive lock.
 	if slices.Contains(options, Permits(0)) {
 		return nil, invalid("semaphore %q has 0 permits; choose 1 to 1,000", name)
 	}
-	lock, request := &Lock{name: name}, lockTerms(name, options)
+	lock, terms := &Lock{name: name}, lockTerms(name, options)
+	request := terms.AcquireRequest
 	var err error
 	lock.lease, err = hold(ctx, ls.c, grant{
 		label:   fmt.Sprintf("lock %q", name),
 		request: request,
+		session: terms.session,
 		acquire: func(ctx context.Context) (time.Duration, error) {
 			granted, err := call[*lockv1.AcquireResponse](ctx, ls.c, request)
 			lock.token = granted.GetFencingToken()
 			return granted.GetTtl().AsDuration(), err
 		},
-		renew: func(ctx context.Context) (time.Duration, error) {
-			renewed, err := call[*lockv1.RenewResponse](ctx, ls.c, &lockv1.RenewRequest{Name: name, FencingToken: lock.token})
-			return renewed.GetTtl().AsDuration(), err
+		renew: lock.renewal(ls.c),
+		withdraw: func(ctx context.Context) error {
+			_, err := call[*lockv1.ReleaseResponse](ctx, ls.c, &lockv1.ReleaseRequest{Name: name, AcquireRequestId: request.RequestId})
+			return err
 		},
 		release: func(ctx context.Context) error {
 			_, err := call[*lockv1.ReleaseResponse](ctx, ls.c, &lockv1.ReleaseRequest{Name: name, FencingToken: lock.token})
@@ -149,7 +166,8 @@ func (l *Lock) Token() uint64 { return l.token }
 func (l *Lock) Proof() *kvv1.HeldLock { return &kvv1.HeldLock{Name: l.name, FencingToken: l.token} }
 
 // Release ends the lock's context, and then releases the lock. The error matches [ErrLost] if the lock was
-// lost before. After another error the lock expires. Further calls return the same result.
+// lost before. After another error the lock expires; with [InSession], the release is repeated in the
+// background. Further calls return the same result.
 //
 // It continues even if ctx has ended, for at most [Options.Timeout], so that it can be deferred.
 func (l *Lock) Release(ctx context.Context) error { return l.lease.close(ctx) }

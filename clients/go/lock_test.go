@@ -8,7 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	lockv1 "quorate.example/client/pb/lock/v1"
@@ -122,33 +124,28 @@ func TestAWaiterAndAWatchLeaveAFrozenNode(t *testing.T) {
 func TestAGrantThatCrossesACancellationIsReleased(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(testContext(t))
-	var id atomic.Value
-	var released atomic.Uint64
+	var requested, withdrawn atomic.Value
 	c := connect(t, Options{Endpoints: []string{fakeNode(t, func(call fakeCall) error {
 		if call.method == "Release" {
 			var request lockv1.ReleaseRequest
 			call.RecvMsg(&request)
-			released.Store(request.FencingToken)
+			withdrawn.Store(request.AcquireRequestId)
 			return call.SendMsg(&lockv1.ReleaseResponse{})
 		}
 		var request lockv1.AcquireRequest
 		call.RecvMsg(&request)
-		if id.CompareAndSwap(nil, request.RequestId) {
-			cancel()
-			<-call.Context().Done()
-		}
-		if id.Load() != request.RequestId || request.Wait == nil {
-			return refusal(ReasonLockHeld)
-		}
+		requested.Store(request.RequestId)
+		cancel()
+		<-call.Context().Done()
 		return call.SendMsg(&lockv1.AcquireResponse{FencingToken: 7, Ttl: durationpb.New(time.Hour)})
 	})}})
 	_, err := c.Locks.Acquire(ctx, "l")
 	wantError(t, err, context.Canceled)
 	c.Close()
-	wantEqual(t, released.Load(), 7)
+	wantEqual(t, withdrawn.Load(), requested.Load())
 }
 
-func TestAWaiterRepeatsItsRequestWithEachNewJWT(t *testing.T) {
+func TestAWaiterReturnsToItsPlaceWithANewJWT(t *testing.T) {
 	t.Parallel()
 	var token, id atomic.Value
 	token.Store("a.b.old")
@@ -159,9 +156,9 @@ func TestAWaiterRepeatsItsRequestWithEachNewJWT(t *testing.T) {
 		}
 		if id.CompareAndSwap(nil, request.RequestId) {
 			token.Store("a.b.new")
-			<-call.Context().Done()
+			return status.Error(codes.Unauthenticated, "expired")
 		}
-		if id.Load() != request.RequestId || metadata.ValueFromIncomingContext(call.Context(), "authorization")[0] != "Bearer a.b.new" {
+		if id.Load() != request.RequestId || !request.KeepPlace || metadata.ValueFromIncomingContext(call.Context(), "authorization")[0] != "Bearer a.b.new" {
 			return refusal(ReasonLockHeld)
 		}
 		return call.SendMsg(&lockv1.AcquireResponse{FencingToken: 7, Ttl: durationpb.New(time.Hour)})
@@ -176,13 +173,13 @@ func TestKeysEndWithTheirSession(t *testing.T) {
 	session, err := c.Sessions.Open(ctx, longTTL)
 	check(t, err)
 	mustPut(t, c, key, "", InSession(session))
-	ttl, err := session.lease.renew(ctx)
+	ttl, err := session.lease.renew(ctx, time.Hour)
 	check(t, err)
 	wantEqual(t, ttl, time.Hour)
 	check(t, session.Close(ctx))
 	_, err = c.KV.Get(ctx, key)
 	wantError(t, err, ReasonKeyNotFound)
-	_, err = session.lease.renew(ctx)
+	_, err = session.lease.renew(ctx, time.Hour)
 	wantError(t, err, ReasonSessionNotFound)
 }
 
@@ -195,7 +192,7 @@ func TestObserversFollowAnElection(t *testing.T) {
 	check(t, err)
 	wantEqual(t, next(), Leader{"a:1", leadership.Token(), "me"})
 	mustPut(t, c, name, "", RequireLock(leadership))
-	_, err = leadership.lock.lease.renew(ctx)
+	_, err = leadership.lock.lease.renew(ctx, time.Hour)
 	check(t, err)
 	check(t, leadership.Proclaim(ctx, "a:2"))
 	leader, err := c.Elections.Leader(ctx, name)
@@ -213,7 +210,7 @@ const simulatedTTL = 100 * time.Second
 
 // holdSimulated returns a lease whose acquisition takes this long.
 func holdSimulated(t *testing.T, wait time.Duration, renew func(context.Context) error) *lease {
-	c := &Client{connection: &connection{closing: context.Background(), reconnectTimeout: forever}}
+	c := &Client{connection: &connection{closing: t.Context(), timeout: time.Hour, reconnectTimeout: forever}}
 	l, err := hold(t.Context(), c, grant{
 		label:   "the lock",
 		request: &lockv1.AcquireRequest{},
@@ -221,7 +218,7 @@ func holdSimulated(t *testing.T, wait time.Duration, renew func(context.Context)
 			time.Sleep(wait)
 			return simulatedTTL, nil
 		},
-		renew:   func(ctx context.Context) (time.Duration, error) { return simulatedTTL, renew(ctx) },
+		renew:   func(ctx context.Context, _ time.Duration) (time.Duration, error) { return simulatedTTL, renew(ctx) },
 		release: func(context.Context) error { return nil },
 	})
 	check(t, err)

@@ -1,7 +1,8 @@
 // The connections to the nodes: single attempts, and the choice of a node for them.
 //
 // A node gets requests only after it has answered a probe. So a request is never in doubt merely because
-// a connection could not be made, and a frozen node is avoided until it answers again.
+// a connection could not be made, and a frozen node is avoided until it answers again. The client probes
+// a node only once it is the best choice, so it connects only to the nodes that it uses.
 
 package quorate
 
@@ -39,37 +40,49 @@ const (
 	// grpc-go sends keepalives at most every 10 s. Probes find a frozen node behind a stream sooner.
 	probeInterval = 2 * time.Second
 	probeTimeout  = 3 * time.Second
+	// If a probe takes longer, the next node is tried too.
+	probeSlow = 250 * time.Millisecond
+	// The calls on one connection. Proxies allow at least so many (RFC 9113, section 6.5.2).
+	connectionCallsMax = 100
+	// A connection without calls is closed after this time.
+	connectionIdleMax = time.Minute
+	// A client connects to the leader once it has made so many calls. For fewer, the saved hop is not worth it.
+	leaderAfterCalls = 16
 )
 
 var errSilent = errors.New("the node has stopped responding")
 
+// A lane is a kind of calls with connections of its own, so that no stream or waiting call blocks another kind.
+type lane int
+
+const (
+	laneCalls lane = iota // Short calls, probes and the renewals.
+	laneWaits
+	laneStreams
+	laneCount
+)
+
+type link struct {
+	*grpc.ClientConn
+	calls int
+}
+
 type node struct {
 	address string
-	// A node limits the concurrent streams of each connection. Waiting calls and streams each have their own,
-	// which connects at its first use. So neither delays a renewal or a probe, and streams delay no lock.
-	calls, waits, streams *grpc.ClientConn
 	// The number of streams and waiting calls, which have no deadline that would reveal a frozen node.
 	watchers atomic.Int64
 	wake     chan struct{}
 
 	// The mutex of nodes guards these.
+	links    [laneCount][]*link
+	isWanted bool // Whether its monitor runs.
+	isTried  bool // Whether its first probe has ended, or is slow.
 	isReady  bool
 	problem  string
 	failedAt time.Time
+	servedAt time.Time       // When a call other than a probe last succeeded.
 	alive    context.Context // Ends when a probe gets no response, and is then replaced.
 	cut      context.CancelFunc
-}
-
-func (n *node) connections() []**grpc.ClientConn {
-	return []**grpc.ClientConn{&n.calls, &n.waits, &n.streams}
-}
-
-func (n *node) disconnect() {
-	for _, conn := range n.connections() {
-		if *conn != nil {
-			(*conn).Close()
-		}
-	}
 }
 
 // nodes has the configured nodes, and the leaders that refusals have named.
@@ -82,7 +95,8 @@ type nodes struct {
 	mu      sync.Mutex
 	all     []*node
 	leader  string
-	changed chan struct{} // Closed and replaced when a node becomes ready.
+	served  int           // The number of calls that have succeeded.
+	changed chan struct{} // Closed and replaced when a probe has made another node the best choice.
 }
 
 // check refuses a malformed endpoint, and one to which the token would cross a network in plaintext.
@@ -97,7 +111,7 @@ func (ns *nodes) check(address string) error {
 	return nil
 }
 
-// add connects to a node, unless it is known.
+// add makes a node known.
 func (ns *nodes) add(address string) error {
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
@@ -107,15 +121,48 @@ func (ns *nodes) add(address string) error {
 	if err := ns.check(address); err != nil {
 		return err
 	}
+	n := &node{address: address, wake: make(chan struct{}, 1), problem: "no response"}
+	// The random time spreads many clients over the nodes.
+	n.failedAt = time.Now().Add(-time.Hour - rand.N(time.Hour))
+	n.alive, n.cut = context.WithCancel(context.Background())
+	ns.all = append(ns.all, n)
+	return nil
+}
+
+// connect returns a connection of a lane that has room for a call. The caller then calls done.
+func (ns *nodes) connect(n *node, l lane) (conn *grpc.ClientConn, done func(), err *Error) {
+	ns.mu.Lock()
+	defer ns.mu.Unlock()
+	if ns.closed.Err() != nil {
+		return nil, nil, interrupted(ns.closed)
+	}
+	at := slices.IndexFunc(n.links[l], func(k *link) bool { return k.calls < connectionCallsMax })
+	if at < 0 {
+		conn, err := ns.dial(n.address)
+		if err != nil {
+			return nil, nil, unavailable("%s: %v", n.address, err)
+		}
+		at, n.links[l] = len(n.links[l]), append(n.links[l], &link{ClientConn: conn})
+	}
+	k := n.links[l][at]
+	k.calls++
+	return k.ClientConn, func() {
+		ns.mu.Lock()
+		defer ns.mu.Unlock()
+		k.calls--
+	}, nil
+}
+
+func (ns *nodes) dial(address string) (*grpc.ClientConn, error) {
 	security := insecure.NewCredentials()
 	if ns.tls != nil {
 		security = ns.tls
 	}
 	// With passthrough, each new connection resolves the name again, so a node may change its IP address.
-	target := "passthrough:///" + address
-	options := []grpc.DialOption{
+	return grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(security),
 		grpc.WithNoProxy(),
+		grpc.WithIdleTimeout(connectionIdleMax),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: probeTimeout}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           grpcbackoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
@@ -123,31 +170,17 @@ func (ns *nodes) add(address string) error {
 		}),
 		// A transaction returns as many keys as its caller asks for.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt)),
-	}
-	n := &node{address: address, wake: make(chan struct{}, 1), problem: "no response"}
-	for _, conn := range n.connections() {
-		var err error
-		if *conn, err = grpc.NewClient(target, options...); err != nil {
-			n.disconnect()
-			return err
-		}
-	}
-	// The random time spreads the streams of many clients over the nodes.
-	n.failedAt = time.Now().Add(-time.Hour - rand.N(time.Hour))
-	n.alive, n.cut = context.WithCancel(context.Background())
-	ns.all = append(ns.all, n)
-	ns.monitors.Go(func() { ns.monitor(n) })
-	return nil
+	)
 }
 
-// monitor probes a node while it is not ready or has watchers, and disconnects when the client is closed.
+// monitor probes a node while it is not ready or has watchers, and when a call has had no response.
 func (ns *nodes) monitor(n *node) {
-	defer n.disconnect()
+	isDoubted := false
 	for {
 		ns.mu.Lock()
 		isReady := n.isReady
 		ns.mu.Unlock()
-		if !isReady || n.watchers.Load() > 0 {
+		if !isReady || isDoubted || n.watchers.Load() > 0 {
 			isReady = ns.probe(n)
 		}
 		pause, wake := probeInterval, n.wake
@@ -158,7 +191,9 @@ func (ns *nodes) monitor(n *node) {
 		case <-ns.closed.Done():
 			return
 		case <-wake:
+			isDoubted = true
 		case <-time.After(pause):
+			isDoubted = false
 		}
 	}
 }
@@ -167,23 +202,37 @@ func (ns *nodes) monitor(n *node) {
 func (ns *nodes) probe(n *node) bool {
 	ctx, cancel := context.WithTimeout(ns.closed, probeTimeout)
 	defer cancel()
-	_, err := ns.unary(ctx, n, n.calls, "/grpc.health.v1.Health/Check", &emptypb.Empty{}, &emptypb.Empty{}, "")
+	slow := time.AfterFunc(probeSlow, func() {
+		ns.mu.Lock()
+		defer ns.mu.Unlock()
+		if !n.isReady {
+			n.isTried, n.failedAt = true, time.Now()
+			ns.announce()
+		}
+	})
+	_, err := ns.unary(ctx, n, laneCalls, "/grpc.health.v1.Health/Check", &emptypb.Empty{}, &emptypb.Empty{}, "")
+	slow.Stop()
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
-	if err != nil && isUnreachable(err) {
+	if n.isTried = true; err != nil && isUnreachable(err) {
 		// A probe that was not sent may only have waited for a free stream of a healthy connection.
 		if err.Code == codes.DeadlineExceeded && err.kind == ErrUnknownOutcome {
 			n.cut()
 			n.alive, n.cut = context.WithCancel(context.Background())
 		}
-		return false
-	}
-	if !n.isReady {
+		n.isReady, n.problem, n.failedAt = false, err.Message, time.Now()
+		ns.announce()
+	} else if !n.isReady {
 		n.isReady = true
-		close(ns.changed)
-		ns.changed = make(chan struct{})
+		ns.announce()
 	}
-	return true
+	return n.isReady
+}
+
+// announce wakes the calls that wait for a node. The mutex must be held.
+func (ns *nodes) announce() {
+	close(ns.changed)
+	ns.changed = make(chan struct{})
 }
 
 func isUnreachable(err *Error) bool {
@@ -223,7 +272,12 @@ func (ns *nodes) outgoing(ctx context.Context, origins string) (context.Context,
 }
 
 // unary makes one attempt, and returns the cluster that the response names.
-func (ns *nodes) unary(ctx context.Context, n *node, conn *grpc.ClientConn, path string, request, response proto.Message, origins string) (string, *Error) {
+func (ns *nodes) unary(ctx context.Context, n *node, l lane, path string, request, response proto.Message, origins string) (string, *Error) {
+	conn, done, err := ns.connect(n, l)
+	if err != nil {
+		return "", err
+	}
+	defer done()
 	ctx, token := ns.outgoing(ctx, origins)
 	var header, trailer metadata.MD
 	var reached peer.Peer // gRPC sets it only if the request got a stream.
@@ -254,9 +308,12 @@ func (ns *nodes) explain(ctx context.Context, n *node, err *Error, token string,
 		err.mayRetry, err.awaitsToken = ns.token.refused(token)
 	}
 	if isUnreachable(err) {
-		ns.mu.Lock()
-		n.isReady, n.problem = false, err.Message
-		ns.mu.Unlock()
+		// One missed deadline does not stop the other calls; the probe decides that.
+		if err.Code == codes.Unavailable {
+			ns.mu.Lock()
+			n.isReady, n.problem = false, err.Message
+			ns.mu.Unlock()
+		}
 		select {
 		case n.wake <- struct{}{}:
 		default:
@@ -265,27 +322,83 @@ func (ns *nodes) explain(ctx context.Context, n *node, err *Error, token string,
 	return err
 }
 
-// pick returns the leader if asked to, or else the ready node whose last failure is the oldest.
-// If all ready nodes are busy, it returns a channel that is closed when another one is ready.
+// pick returns the best ready node that is not busy: the leader if asked to, or else the one whose last failure
+// is the oldest. If there is none, or it is just connecting to a better one, it returns a channel that is closed when
+// the choice may have changed.
 func (ns *nodes) pick(toLeader bool, busy map[*node]time.Time) (*node, <-chan struct{}) {
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
-	var best *node
+	var best, bestReady *node
 	for _, n := range ns.all {
-		if _, isBusy := busy[n]; isBusy || !n.isReady {
+		if _, isBusy := busy[n]; isBusy {
 			continue
 		}
 		if toLeader && n.address == ns.leader {
-			return n, nil
+			if n.isReady {
+				return n, nil
+			} else if ns.served >= leaderAfterCalls {
+				ns.want(n)
+			}
 		}
 		if best == nil || n.failedAt.Before(best.failedAt) {
 			best = n
 		}
+		if n.isReady && (bestReady == nil || n.failedAt.Before(bestReady.failedAt)) {
+			bestReady = n
+		}
 	}
-	if best == nil {
+	if best != nil {
+		ns.want(best)
+	}
+	if bestReady == nil || !best.isTried {
 		return nil, ns.changed
 	}
-	return best, nil
+	return bestReady, nil
+}
+
+// want starts the monitor of a node, which connects to it. The mutex must be held.
+func (ns *nodes) want(n *node) {
+	if !n.isWanted && ns.closed.Err() == nil {
+		n.isWanted = true
+		ns.monitors.Go(func() { ns.monitor(n) })
+	}
+}
+
+// await returns a ready node for a stream, or an error after the limit.
+func (ns *nodes) await(ctx context.Context, limit time.Duration) (*node, *Error) {
+	expired := time.After(limit)
+	for {
+		n, changed := ns.pick(false, nil)
+		if n != nil {
+			return n, nil
+		}
+		select {
+		case <-changed:
+		case <-expired:
+			return nil, ns.unreachable()
+		case <-ctx.Done():
+			return nil, interrupted(ctx)
+		}
+	}
+}
+
+func (ns *nodes) succeeded(n *node) {
+	ns.mu.Lock()
+	defer ns.mu.Unlock()
+	n.servedAt = time.Now()
+	ns.served++
+}
+
+// isServing reports whether one of these nodes has completed another call since that time.
+func (ns *nodes) isServing(among map[*node]time.Time, since time.Time) bool {
+	ns.mu.Lock()
+	defer ns.mu.Unlock()
+	for n := range among {
+		if n.servedAt.After(since) {
+			return true
+		}
+	}
+	return false
 }
 
 func (ns *nodes) count() int {
@@ -328,9 +441,17 @@ func (ns *nodes) failed(n *node, err *Error) {
 	}
 }
 
-// wait returns once all connections are closed. The context closed must have ended.
-func (ns *nodes) wait() {
-	// An add that began before the end has started its monitor once the mutex is free.
-	ns.count()
+// disconnect closes all connections. The context closed must have ended.
+func (ns *nodes) disconnect() {
+	// After the mutex, no monitor starts and no connection is added.
+	ns.mu.Lock()
+	var links []*link
+	for _, n := range ns.all {
+		links = append(links, slices.Concat(n.links[:]...)...)
+	}
+	ns.mu.Unlock()
+	for _, k := range links {
+		k.Close()
+	}
 	ns.monitors.Wait()
 }

@@ -119,7 +119,10 @@ func (s *resumption[R]) run(ctx context.Context) *Error {
 			s.outageBegan = time.Now()
 			s.c.log.Debug("stream interrupted", "method", s.path, "error", err)
 		}
-		if s.failures++; err.isFault() {
+		if s.responded && time.Since(began) >= cutAfter {
+			// The stream has worked. A proxy cuts it whenever it is idle.
+			s.failures, s.faults = 0, 0
+		} else if s.failures++; err.isFault() {
 			s.faults++
 		}
 		pause := backoff(s.failures)
@@ -141,20 +144,7 @@ func (s *resumption[R]) pick(ctx context.Context) (*node, *Error) {
 	if !s.outageBegan.IsZero() {
 		left -= time.Since(s.outageBegan)
 	}
-	expired := time.After(left)
-	for {
-		n, ready := s.c.nodes.pick(false, nil)
-		if n != nil {
-			return n, nil
-		}
-		select {
-		case <-ready:
-		case <-expired:
-			return nil, s.c.nodes.unreachable()
-		case <-ctx.Done():
-			return nil, interrupted(ctx)
-		}
-	}
+	return s.c.nodes.await(ctx, left)
 }
 
 // follow reads the stream at one node. It returns nil at the regular end, or if the reader has stopped.
@@ -165,14 +155,19 @@ func (s *resumption[R]) follow(ctx context.Context, n *node) *Error {
 			s.origins = s.cluster
 		}
 	}
+	conn, done, failure := nodes.connect(n, laneStreams)
+	if failure != nil {
+		return failure
+	}
+	defer done()
 	ctx, stop := nodes.watch(ctx, n)
 	defer stop()
 	ctx, token := nodes.outgoing(ctx, s.origins)
-	// On a full connection, gRPC would wait until another stream ends, though other nodes may have room.
+	// If the node allows fewer streams than usual, gRPC would wait until another ends, though other nodes may have room.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	opening := time.AfterFunc(s.c.timeout, cancel)
-	call, err := n.streams.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
+	call, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
 	if !opening.Stop() {
 		return unavailable("%s has opened no stream within %v; the client may have reached its --streams-per-connection-max", n.address, s.c.timeout)
 	}

@@ -86,9 +86,6 @@ func (t *credential) current() string {
 	return t.text
 }
 
-// isRenewable reports whether the token is a JWT that its source may replace.
-func (t *credential) isRenewable() bool { return !t.isFixed && isJWT(t.current()) }
-
 func isJWT(token string) bool { return strings.Count(token, ".") == 2 }
 
 // refused reports whether a refused token has been replaced or may be in a moment, and whether it is

@@ -87,11 +87,22 @@ func (id RequestID) applyToAppend(r *eventv1.AppendRequest) error {
 	return nil
 }
 
-// InSession binds the key of a put to a session. The key is deleted when the session ends.
-func InSession(session *Session) OpPutOption { return sessionBinding(session.ID()) }
+// An InSessionOption is [InSession]. Puts, locks and campaigns take it.
+type InSessionOption interface {
+	OpPutOption
+	CampaignOption
+}
 
-type sessionBinding uint64
+// InSession binds the key of a put, a lock or a leadership to a session. It ends when the session does, and has
+// no [TTL] of its own. A session holds a lock only once: a second request fails with [ReasonLockHeld].
+func InSession(session *Session) InSessionOption { return sessionBinding{session} }
 
-func (id sessionBinding) applyToPut(o *writeOptions) { o.sessionID = uint64(id) }
+type sessionBinding struct{ session *Session }
 
-func (id sessionBinding) applyToOpPut(r *kvv1.PutRequest) { r.SessionId = uint64(id) }
+func (b sessionBinding) applyToPut(o *writeOptions) { o.sessionID = b.session.id }
+
+func (b sessionBinding) applyToOpPut(r *kvv1.PutRequest) { r.SessionId = b.session.id }
+
+func (b sessionBinding) applyToLock(t *terms) { t.session, t.SessionId = b.session, b.session.id }
+
+func (sessionBinding) fitsCampaign() {}

@@ -5,7 +5,7 @@
 // The package needs Linux or macOS.
 //
 //	cluster := quoratetest.Start(t)
-//	client, err := quorate.New(quorate.Options{Endpoints: cluster.Endpoints()})
+//	client, err := quorate.FromEnv()
 //	cluster.Freeze(cluster.Leader())
 package quoratetest
 
@@ -73,6 +73,10 @@ type Cluster struct {
 
 // Start starts a cluster for one test, and waits until each node serves a read.
 // If the test fails, the end of each node's log is added to its output.
+//
+// In a serial test it sets the variables of [Cluster.Env] until the test ends, so quorate.FromEnv reaches this
+// cluster. A client that was made earlier does not. A parallel test shares its variables with others: call
+// t.Parallel before Start, and pass [Cluster.Endpoints] to the code under test.
 func Start(t testing.TB, options ...Option) *Cluster {
 	t.Helper()
 	c, err := New(options...)
@@ -88,7 +92,25 @@ func Start(t testing.TB, options ...Option) *Cluster {
 		}
 		c.Close()
 	})
+	if isSerial(t) {
+		// These could name another cluster's credentials or settings.
+		for _, name := range []string{"CONFIG", "TOKEN", "TOKEN_FILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"} {
+			t.Setenv("QUORATE_"+name, "") // Restores it after the test.
+			os.Unsetenv("QUORATE_" + name)
+		}
+		for _, variable := range c.variables() {
+			name, value, _ := strings.Cut(variable, "=")
+			t.Setenv(name, value)
+		}
+	}
 	return c
+}
+
+// isSerial reports whether a test may set variables. The package testing tells that only by a panic.
+func isSerial(t testing.TB) (may bool) {
+	defer func() { may = recover() == nil }()
+	t.Setenv("QUORATE_ENDPOINTS", "")
+	return
 }
 
 // New is like [Start] for a TestMain or an example. The caller must call [Cluster.Close].
@@ -187,10 +209,13 @@ func (c *Cluster) TLS() *tls.Config { return c.tls.Clone() }
 
 // Env returns the environment for a child process: that of this process, in which the cluster's
 // endpoints, administrator's token and certificates replace all variables that start with QUORATE_.
-func (c *Cluster) Env() []string {
-	env := append(foreignEnv(),
-		"QUORATE_ENDPOINTS="+strings.Join(c.Endpoints(), ","),
-		fmt.Sprintf("QUORATE_TIMEOUT=%.0fs", timeout.Seconds()))
+func (c *Cluster) Env() []string { return append(foreignEnv(), c.variables()...) }
+
+func (c *Cluster) variables() []string {
+	env := []string{
+		"QUORATE_ENDPOINTS=" + strings.Join(c.Endpoints(), ","),
+		fmt.Sprintf("QUORATE_TIMEOUT=%.0fs", timeout.Seconds()),
+	}
 	if c.token != "" {
 		env = append(env, "QUORATE_TOKEN="+c.token)
 	}

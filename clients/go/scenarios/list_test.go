@@ -16,6 +16,7 @@ const listFile = "../../scenarios.md"
 
 var scenarios = []string{
 	"A killed node", "A frozen node", "A cut-off node", "A lost answer", "A lost lock", "A revoked token", "A restore",
+	"Its own load", "A shared session", "A proxy", "An application",
 }
 
 // definitions has the pattern of a test's definition in each language.
