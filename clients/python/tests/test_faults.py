@@ -73,7 +73,6 @@ def test_traps_3_and_4_streams_continue_after_a_frozen_killed_or_cut_off_node_wi
     with faulty.client() as reader:
         nodes = reader._core.nodes
         reader.kv.get("connects")
-        eventually(lambda: all(node.is_ready for node in nodes.all.values()))
 
         def node_of_streams() -> Node:
             address = reader._core.runner.block(lambda: nodes.pick(to_leader=False)).address

@@ -92,7 +92,7 @@ def test_repeated_puts_with_a_ttl_collect_no_leases(client: quorate.Client) -> N
 def test_a_session_is_renewed_and_its_keys_end_with_it(client: quorate.Client) -> None:
     with client.session(ttl=30) as session:
         client.kv.put("member", "x", session=session)
-        assert client._core.runner.block(lambda: session._renew(client._core)) > 0
+        assert client._core.runner.block(lambda: session._renew()) > 0
     assert client.kv.get("member") is None
     with pytest.raises(quorate.LockLost), client.session(ttl=4) as session:
         client.call(pb.session.CloseSessionRequest(session_id=session.id))

@@ -1,6 +1,7 @@
 """Locks and elections, in threads, event loops and processes."""
 
 import asyncio
+import math
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,6 @@ from conftest import Proxy, Python, line
 
 import quorate
 from quorate import _lease, pb
-from quorate._core import Core
 from quorate._values import now
 from quorate.testing import Cluster, eventually
 
@@ -220,12 +220,12 @@ def test_a_waiter_outlasts_an_outage_at_its_grant_and_queues_again_if_that_has_e
 ) -> None:
     renew, tokens = quorate.Lock._renew, []
 
-    async def after_an_outage(lock: quorate.Lock[Any], core: Core) -> float:
+    async def after_an_outage(lock: quorate.Lock[Any], limit: float = math.inf) -> float:
         tokens.append(lock.fencing_token)
         if len(tokens) == 1:
             await lock._release()
             raise quorate.Unavailable(reason="NO_QUORUM")
-        return await renew(lock, core)
+        return await renew(lock, limit)
 
     # The first reading makes the wait seem long, so that the grant needs a confirmation.
     readings = [now() - 3600]
@@ -246,7 +246,7 @@ def test_a_lock_is_renewed_and_released_while_streams_and_waits_fill_a_connectio
             watch, waiter = client.kv.watch("full"), client.lock("full")
             waiting = pool.submit(waiter.acquire)
             eventually(lambda: describe(observer, "full").waiter_count)
-            assert client._core.runner.block(lambda: lock._renew(client._core)) > 0
+            assert client._core.runner.block(lambda: lock._renew()) > 0
             client.kv.put("full", "x", lock=lock)
             assert watch.next(60).value == b"x"
         waiting.result(60)

@@ -12,6 +12,7 @@ import pytest
 
 import quorate
 from quorate import _core, _nodes, _status, errors, pb
+from quorate._flavor import run_now
 
 ROOT = Path(__file__).parents[3]
 BROKEN = errors.OutcomeUnknown("the connection broke", code=grpc.StatusCode.UNAVAILABLE)
@@ -43,6 +44,7 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
             return b"", ""
 
         monkeypatch.setattr(_nodes.Node, "unary", unary)
+        monkeypatch.setattr(_nodes.Node, "block", lambda *arguments: run_now(unary(*arguments)))
         return ids
 
     return install
@@ -67,12 +69,16 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
         ([BROKEN, errors.ResultNotKept(reason="RESULT_NOT_KEPT")], errors.ResultNotKept),
     ],
 )
+@pytest.mark.parametrize("is_connected", [False, True])
 def test_a_change_is_reported_as_refused_only_if_no_attempt_can_have_taken_effect(
-    script: Script, failures: list[Exception], expected: type[Exception]
+    script: Script, failures: list[Exception], expected: type[Exception], is_connected: bool
 ) -> None:
     ids = script(*failures)
     timeout = 1 if failures[-1] is NO_QUORUM else 60
     with quorate.Client("a:1", timeout=timeout, use_environment=False) as client, pytest.raises(expected):
+        # A connected client makes the first attempt in the caller's thread.
+        if is_connected:
+            client.kv.get("k")
         client.kv.put("k", "v")
     assert len(set(ids)) == 1
 

@@ -158,7 +158,7 @@ def test_a_failed_log_handler_does_not_end_the_log(client: quorate.Client) -> No
 
 def test_renewals_report_an_unexpected_failure_and_continue(client: quorate.Client, faults: Faults) -> None:
     with client.registration("renewing", "127.0.0.1:1", ttl=2) as instance:
-        faults.by_method["DiscoveryService/Renew"] = NO_THREAD
+        faults.by_method["SessionService/KeepAlive"] = NO_THREAD
         assert "new thread" in str(eventually(lambda: instance.error, 20))
         faults.by_method.clear()
         eventually(lambda: instance.registered and not instance.error)
@@ -208,7 +208,10 @@ client = quorate.Client()
 config = client.config("forked", dict, optional=True)
 config.start()
 if not os.fork():
-    print("fork" in str(config.error))
+    try:
+        config.value
+    except quorate.ClientClosed as error:
+        print("fork" in str(error) and "fork" in str(config.error))
     os._exit(0)
 os.wait()
 print(config.error)

@@ -8,9 +8,8 @@ client (crates/libs/client/src/call/outcome.rs).
 import asyncio
 import functools
 import math
-import random
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, ParamSpec, TypeVar
 
@@ -18,12 +17,14 @@ from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 
 from ._history import History, kept
-from ._nodes import Node, Nodes
-from ._runner import Runner, log, spawn
-from ._settings import Settings, Token
-from ._status import Code, is_fault, is_transient, settles_earlier_attempts
+from ._nodes import Node, Nodes, first_ready
+from ._renewals import Renewals
+from ._runner import Runner, is_on_loop, log, spawn
+from ._settings import Settings
+from ._slots import CALLS_MAX, Slots
+from ._status import Code, backoff, is_fault, is_transient, settles_earlier_attempts, unchanged
 from ._values import RequestIds, duration, now, seconds
-from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable, ViewBehind
+from .errors import ClientClosed, Compacted, OutcomeUnknown, QuorateError, Unavailable, ViewBehind
 from .generated import options_pb2
 
 P = ParamSpec("P")
@@ -36,14 +37,14 @@ Effect = Literal["read", "write", "once"]
 Answer = tuple[bytes, str]
 
 _IDS_MAX = 4
-# Another node is asked too if there is no response in this share of the remaining time.
+# Another node is asked too if the first completes no call in this share of the remaining time.
 _SILENT_SHARE = 1 / 4
 _SILENT_SECONDS_MAX = 2
 # A waiting call that was cut or refused only after this time was established, and begins a new outage.
 _CUT_AFTER_SECONDS = 1
 _REFUSED_AFTER_SECONDS = 10
-# How often a call that waits in a queue looks for a new JWT.
-_TOKEN_WATCH_SECONDS = 0.25
+# After a timeout in a caller's thread, calls use the background thread for this long. It can wait at two nodes.
+_SLOW_SECONDS = 30
 
 
 def method_of(request: Message) -> tuple[str, Effect, Any]:
@@ -67,14 +68,17 @@ def _effect(options: MethodOptions) -> Effect:
     return "write" if has_id or options.idempotency_level == MethodOptions.IDEMPOTENT else "once"
 
 
+@functools.cache
+def _is_urgent(descriptor: Any) -> bool:
+    """Whether no other calls may delay the request: it is about a lock or a session, or extends deliveries."""
+    options = _method(descriptor)[2].GetOptions().Extensions[options_pb2.method]
+    is_extension: bool = descriptor.full_name == "quorate.group.v1.ExtendRequest"
+    return is_extension or getattr(options, "class") in (options_pb2.Method.LOCKS, options_pb2.Method.SESSIONS)
+
+
 def scoped(generate: Callable[P, AsyncGenerator[T]]) -> Callable[P, aclosing[AsyncGenerator[T]]]:
     """Makes a generator usable only in an `async with` block, so that no stream stays open after its reader."""
     return lambda *args, **kwargs: aclosing(generate(*args, **kwargs))
-
-
-def backoff(failures: int) -> float:
-    """The pause after so many failures, in seconds: exponential with jitter, up to half a second."""
-    return min(0.01 * 2.0 ** min(failures, 10), 0.5) * random.uniform(0.5, 1)
 
 
 @dataclass(frozen=True)
@@ -83,18 +87,24 @@ class Core:
 
     runner: Runner
     nodes: Nodes
+    renewals: Renewals
     timeout: float
     reconnect_timeout: float
+    slots: Slots = field(default_factory=Slots)
     ids: RequestIds = field(default_factory=RequestIds)
     history: History = field(default_factory=History)
 
     @staticmethod
     def of(settings: Settings) -> "Core":
         nodes = Nodes(settings)
-        return Core(Runner(nodes.close), nodes, settings.timeout, settings.reconnect_timeout)
+        runner = Runner(nodes.close)
+        return Core(runner, nodes, Renewals(runner, nodes), settings.timeout, settings.reconnect_timeout)
 
     async def call(self, request: Message, response: type[R]) -> R:
-        """Sends a request until it is answered. A change without an id gets one, in `request` itself."""
+        """Sends a request until it is answered. A change without an id gets one, in `request` itself.
+
+        In a caller's thread it blocks, and never suspends.
+        """
         fields: Any = request
         draws = getattr(request, "request_id", None) == ""
         wait_ends = end_of_wait(fields)
@@ -102,16 +112,28 @@ class Core:
         for drawn in range(1, _IDS_MAX + 1):
             if draws:
                 fields.request_id = self.ids.draw()
+            call = _Call(self, request, wait_ends, deadline)
             try:
-                encoded, cluster = await _Call(self, request, wait_ends, deadline).run()
+                encoded, cluster = await call.run() if is_on_loop() else call.block()
             except QuorateError as error:
                 if not draws or drawn == _IDS_MAX or not self.may_draw_again(error):
                     raise
             else:
                 decoded = response.FromString(encoded)
-                self.history.record(cluster, request, decoded)
+                if not self.history.has_only(cluster):
+                    await self._record(cluster, request, decoded)
                 return decoded
         raise AssertionError("the last round returns or raises")
+
+    async def _record(self, cluster: str, request: Message, response: Message) -> None:
+        async def record() -> None:
+            self.history.record(cluster, request, response)
+
+        if is_on_loop():
+            await record()
+        else:
+            with suppress(ClientClosed):
+                self.runner.block(record)
 
     def may_draw_again(self, error: QuorateError) -> bool:
         """Whether the grant of an earlier attempt has ended, or only the time in the id was too old."""
@@ -155,7 +177,7 @@ class Core:
             node, began, is_first = None, now(), True
             try:
                 left = (outage_began or began) + outage_max - began
-                node = await self.pick_within(left, to_leader=False)
+                node = await self.nodes.pick_within(left, to_leader=False)
                 if cluster:
                     origins = cluster if kept(request) else ""
                 async with aclosing(node.stream(path, request.SerializeToString(), origins, headers)) as responses:
@@ -190,21 +212,14 @@ class Core:
                 if outage_began is None:
                     outage_began = now() if node else began
                     log.info("stream interrupted method=%s error=%s", path, error)
-                failures, faults = failures + 1, faults + is_fault(error)
+                if not is_first and now() - began >= _CUT_AFTER_SECONDS:
+                    failures = faults = 0  # The stream has worked. A proxy cuts it whenever it is idle.
+                else:
+                    failures, faults = failures + 1, faults + is_fault(error)
                 pause = backoff(failures)
                 if now() + pause >= outage_began + outage_max or faults > len(self.nodes.all):
                     raise unchanged(error) from None
             await asyncio.sleep(pause)
-
-    async def pick_within(self, limit: float, *, to_leader: bool) -> Node:
-        picking = spawn(self.nodes.pick(to_leader=to_leader))
-        try:
-            await asyncio.wait([picking], timeout=None if limit == math.inf else limit)
-            if not picking.done():
-                raise self.nodes.unreachable()
-            return picking.result()
-        finally:
-            picking.cancel()
 
 
 def end_of_wait(request: Any) -> float:
@@ -214,13 +229,6 @@ def end_of_wait(request: Any) -> float:
     if request.HasField("wait"):
         return now() + seconds(request.wait)
     return -math.inf if request.DESCRIPTOR.name == "FetchRequest" else math.inf
-
-
-def unchanged(error: QuorateError) -> QuorateError:
-    """The error for a call that is known to have changed nothing."""
-    if isinstance(error, OutcomeUnknown):
-        return Unavailable(str(error), code=error.code, reason=error.reason, metadata=error.metadata)
-    return error
 
 
 def unknown(cause: QuorateError, request: Message) -> OutcomeUnknown:
@@ -233,6 +241,9 @@ def unknown(cause: QuorateError, request: Message) -> OutcomeUnknown:
 class _Call:
     """The attempts of one call with one request id."""
 
+    # The node of each attempt in flight and the time of sending; None while it looks for a node.
+    _flying: dict[asyncio.Task[Answer], tuple[Node, float] | None]
+
     def __init__(self, core: Core, request: Message, wait_ends: float, deadline: float) -> None:
         self._core = core
         self._request: Any = request
@@ -242,16 +253,48 @@ class _Call:
         self._deadline = deadline
         # A call without a deadline gives up if an outage lasts until this time.
         self._gives_up_at = deadline if deadline < math.inf else now() + core.timeout
-        # The node of each attempt in flight and the time of sending; None while it looks for a node.
-        self._flying: dict[asyncio.Task[Answer], tuple[Node, float] | None] = {}
+        self._flying = {}
         self._in_doubt = False
         self._last: QuorateError | None = None
         self._failures = 0
         self._faults = 0
 
-    async def run(self) -> Answer:
+    def block(self) -> Answer:
+        """Makes the first attempt in the caller's thread, if a node is ready. `run` does all else."""
+        core = self._core
+        nodes = core.nodes.ranked(to_leader=True)
+        node = first_ready(nodes)
+        is_slow = now() - core.nodes.timed_out_at < _SLOW_SECONDS
+        if not node or nodes[0].needs_probe() or self._waits() or is_slow or not core.runner.allows_direct_call():
+            return core.runner.block(self.run)
+        sent = now()
+        limit = self._deadline - sent if self._effect == "once" else self._silence()
         try:
-            return await self._run()
+            return node.block(self._path, self._request.SerializeToString(), limit, self._origins)
+        except QuorateError as error:
+            failure = error
+        if failure.code == Code.DEADLINE_EXCEEDED:
+            core.nodes.timed_out_at = now()
+        try:
+            return core.runner.block(lambda: self.run((failure, (node, sent))))
+        except ClientClosed as closed:
+            if self._effect != "read" and isinstance(failure, OutcomeUnknown):
+                raise unknown(closed, self._request) from None
+            raise
+
+    async def run(self, failed: tuple[QuorateError, tuple[Node, float]] | None = None) -> Answer:
+        """`failed` is the attempt of `block`."""
+        slots, has_slot = self._core.slots, False
+        try:
+            next_attempt = self._failed(*failed) if failed else now()
+            if not (self._waits() or _is_urgent(self._request.DESCRIPTOR)):
+                # A quarter of the time is left for the call, whose outcome would otherwise be unknown.
+                has_slot = await slots.enter((self._deadline - now()) * 3 / 4)
+                if not has_slot:
+                    message = f"the call was not sent in time, because the client has {CALLS_MAX} in flight"
+                    self._last = self._last or Unavailable(message, code=Code.UNAVAILABLE)
+                    raise self._expired()
+            return await self._run(next_attempt)
         except asyncio.CancelledError:
             if self._core.runner.is_closed and self._may_have_changed():
                 raise unknown(QuorateError("the client was closed"), self._request) from None
@@ -259,9 +302,10 @@ class _Call:
         finally:
             for task in self._flying:
                 task.cancel()
+            if has_slot:
+                slots.leave()
 
-    async def _run(self) -> Answer:
-        next_attempt = now()
+    async def _run(self, next_attempt: float) -> Answer:
         while True:
             if now() >= next_attempt:
                 next_attempt = self._launch()
@@ -286,13 +330,18 @@ class _Call:
     def _launch(self) -> float:
         """Starts an attempt if a node is free for it. Returns when to start the next one."""
         nodes = self._core.nodes
-        if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1):
+        # A node that completes other calls is only slow, and a repetition would add to the load.
+        is_served = any(sent and sent[0].served_at > now() - self._silence() for sent in self._flying.values())
+        if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1) and not is_served:
             self._flying[spawn(self._attempt())] = None
         # Keepalives may need the whole timeout to find a frozen node, so a read asks another one in any case.
         if self._effect == "once" or (self._waits() and self._effect != "read"):
             return math.inf
-        silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
-        return now() + max(silence, 0.05)
+        return now() + self._silence()
+
+    def _silence(self) -> float:
+        """After how many seconds without a response another node is asked."""
+        return max(min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX), 0.05)
 
     def _waits(self) -> bool:
         """Whether a node may keep the request waiting: in a queue, for events or for a materialized view."""
@@ -306,34 +355,6 @@ class _Call:
         for other in silent:
             nodes.avoid(other)
         self._flying[task] = (node, now())
-        token = nodes.settings.token
-        if token and token.is_renewable and self._effect == "write" and self._wait_ends > now():
-            return await self._across_tokens(node, token)
-        return await self._send(node)
-
-    async def _across_tokens(self, node: Node, token: Token) -> Answer:
-        """Repeats a waiting call with each new JWT, and so keeps the position that it would lose at the expiry."""
-        sent = token.header()
-        old = new = spawn(self._send(node))
-        try:
-            while not (await asyncio.wait([old], timeout=_TOKEN_WATCH_SECONDS))[0]:
-                if (header := token.header(_TOKEN_WATCH_SECONDS)) == sent:
-                    continue
-                new = spawn(self._send(node))
-                await asyncio.wait([old, new], return_when=asyncio.FIRST_COMPLETED)
-                if old.done():
-                    # Even after a grant the repetition must run, because a node revokes what it cannot deliver.
-                    self._in_doubt |= old.exception() is None
-                    old, sent = new, header
-                elif getattr(new.exception(), "reason", "") not in ("UNAUTHENTICATED", "TOKEN_NOT_CHECKED"):
-                    self._in_doubt = True
-                    return new.result()
-            return old.result()
-        finally:
-            old.cancel()
-            new.cancel()
-
-    async def _send(self, node: Node) -> Answer:
         if math.isfinite(self._wait_ends):
             self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
         left = None if self._deadline == math.inf else self._deadline - now()
@@ -366,7 +387,8 @@ class _Call:
         elif self._deadline == math.inf and sent and not self._failures:
             self._gives_up_at = max(self._gives_up_at, now() + self._core.timeout)
         self._failures += 1
-        self._faults = self._faults + 1 if is_fault(error) else 0
+        # A proxy cuts a call that has waited for long. That is no fault of a node.
+        self._faults = self._faults + 1 if is_fault(error) and not (has_waited and self._waits()) else 0
         node_count = len(self._core.nodes.all)
         pause = backoff(self._failures)
         # The pause that one node asks for does not apply to the others.

@@ -6,6 +6,7 @@ import json
 import re
 import types
 import typing
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -18,6 +19,7 @@ from ._values import parse_seconds
 _FROM_TEXT: dict[object, Callable[[str], object]] = {
     Path: Path,
     Decimal: Decimal,
+    uuid.UUID: uuid.UUID,
     date: date.fromisoformat,
     datetime: lambda text: datetime.fromisoformat(text.replace("Z", "+00:00")),
     timedelta: lambda text: timedelta(seconds=parse_seconds(text)),
@@ -35,20 +37,31 @@ def parse(content: str, format: str) -> Any:
     return json.loads(content) if format == "json" else parse_toml(content) if format == "toml" else content
 
 
-def convert(value: Any, kind: Any, path: str = "") -> Any:
-    """Raises `ValueError` with the path of the first field that does not fit."""
+def convert(value: Any, kind: Any, path: str = "", *, is_event: bool = False) -> Any:
+    """Raises `ValueError` with the path of the first field that does not fit.
+
+    For an event it reverses the encoding of `Event`: null replaces a default, and a duration is milliseconds.
+    """
+
+    def inner(value: Any, kind: Any, path: str) -> Any:
+        return convert(value, kind, path, is_event=is_event)
+
+    def key(name: Any, kind: Any) -> Any:
+        # JSON has only text as keys.
+        return kind(name) if is_event and kind in (int, float) else inner(name, kind, path)
+
     origin, arguments = typing.get_origin(kind) or kind, typing.get_args(kind)
     if kind is Any or kind is object:
         return value
     if hasattr(kind, "__supertype__"):
-        return convert(value, kind.__supertype__, path)
+        return inner(value, kind.__supertype__, path)
     if hasattr(kind, "model_validate"):
-        return kind.model_validate(value)
+        return kind.model_validate_json(json.dumps(value)) if is_event else kind.model_validate(value)
     if origin in (typing.Union, types.UnionType):
         failures = []
         for option in arguments:
             try:
-                return convert(value, option, path)
+                return inner(value, option, path)
             except ValueError as error:
                 failures.append(error)
         raise failures[0]
@@ -57,21 +70,23 @@ def convert(value: Any, kind: Any, path: str = "") -> Any:
             return value
     elif dataclasses.is_dataclass(origin):
         if isinstance(value, dict):
-            return _dataclass(value, origin, path)
+            return _exact_dataclass(value, origin, path) if is_event else _dataclass(value, origin, path)
     elif origin in (dict, Mapping):
         if isinstance(value, dict):
             keys, values = arguments or (Any, Any)
-            return {convert(k, keys, path): convert(v, values, _at(path, k)) for k, v in value.items()}
+            return {key(k, keys): inner(v, values, _at(path, k)) for k, v in value.items()}
     elif origin in _COLLECTIONS:
         if isinstance(value, list):
             is_fixed = origin is tuple and arguments and arguments[-1] is not ...
             kinds = arguments if is_fixed else [arguments[0] if arguments else Any] * len(value)
             if len(kinds) == len(value):
-                return _COLLECTIONS[origin](convert(element, kinds[n], _at(path, n)) for n, element in enumerate(value))
+                return _COLLECTIONS[origin](inner(element, kinds[n], _at(path, n)) for n, element in enumerate(value))
     elif type(value) is kind:
         return value
     elif kind is float and type(value) is int:
         return float(value)
+    elif kind is timedelta and is_event and type(value) in (int, float):
+        return timedelta(milliseconds=value)
     elif kind is Decimal and type(value) in (int, float):
         return Decimal(str(value))
     elif isinstance(kind, enum.EnumMeta) or (kind in _FROM_TEXT and isinstance(value, str)):
@@ -102,6 +117,16 @@ def _by_field(table: dict[Any, Any], kind: Any, path: str) -> dict[str, Any]:
         if keys:
             found[name] = table[keys[0]]
     return found
+
+
+def _exact_dataclass(table: dict[str, Any], kind: Any, path: str) -> Any:
+    table, hints = _by_field(table, kind, path), typing.get_type_hints(kind)
+    values = {}
+    for field in (field for field in dataclasses.fields(kind) if field.init):
+        has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
+        if field.name in table or not has_default:
+            values[field.name] = convert(table.get(field.name), hints[field.name], _at(path, field.name), is_event=True)
+    return kind(**values)
 
 
 def _dataclass(table: dict[str, Any], kind: Any, path: str) -> Any:

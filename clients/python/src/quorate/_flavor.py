@@ -9,12 +9,13 @@ import functools
 import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
+from types import MethodType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from google.protobuf.message import Message
 
 from ._core import Core, R
-from ._runner import Work
+from ._runner import Work, is_on_loop
 from ._values import Seconds, seconds
 from .errors import ClientClosed
 
@@ -72,8 +73,20 @@ class Caller(Handle[F]):
 class operation(Generic[P, T]):
     """A method whose body runs on the background thread."""
 
+    _IS_DIRECT = False
+
     def __init__(self, body: Callable[Concatenate[Any, P], Work[T]]) -> None:
+        def blocking(handle: Handle[Any], *args: P.args, **kwargs: P.kwargs) -> T:
+            if self._IS_DIRECT and not is_on_loop():
+                return run_now(body(handle, *args, **kwargs))
+            return handle._core.runner.block(lambda: body(handle, *args, **kwargs))
+
+        async def awaited(handle: Handle[Any], *args: P.args, **kwargs: P.kwargs) -> T:
+            return await handle._core.runner.wait(lambda: body(handle, *args, **kwargs))
+
         self._body = body
+        self._blocking = functools.wraps(body)(blocking)
+        self._awaited = functools.wraps(body)(awaited)
 
     @overload
     def __get__(self, handle: None, owner: type) -> Callable[Concatenate[Any, P], Work[T]]: ...
@@ -82,18 +95,15 @@ class operation(Generic[P, T]):
     @overload
     def __get__(self, handle: Handle[Async], owner: type) -> Callable[P, Work[T]]: ...
     def __get__(self, handle: Handle[Any] | None, owner: type) -> Any:
-        body: Any = self._body
         if handle is None:
-            return body
-        bound, runner = body.__get__(handle), handle._core.runner
+            return self._body
+        return MethodType(self._awaited if handle._is_async else self._blocking, handle)
 
-        def blocking(*args: Any, **kwargs: Any) -> Any:
-            return runner.block(lambda: bound(*args, **kwargs))
 
-        async def awaited(*args: Any, **kwargs: Any) -> Any:
-            return await runner.wait(lambda: bound(*args, **kwargs))
+class direct(operation[P, T]):
+    """An operation that awaits only `Core.call`. The blocking client runs it in the caller's thread."""
 
-        return functools.wraps(bound)(awaited if handle._is_async else blocking)
+    _IS_DIRECT = True
 
 
 class Scope(Handle[F]):

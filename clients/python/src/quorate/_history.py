@@ -172,7 +172,7 @@ class _Seen:
 
 
 class History:
-    """What a client and its views know about the origin of their numbers. Only the client's loop uses it."""
+    """What a client and its views know about the origin of their numbers. Only the client's loop changes it."""
 
     def __init__(self, cluster: str | None = None) -> None:
         # The clusters that a number may come from; the last one has responded last.
@@ -191,6 +191,10 @@ class History:
     def ids(self) -> str:
         """All clusters that a number may come from, separated by commas."""
         return ",".join(self._clusters)
+
+    def has_only(self, cluster: str) -> bool:
+        """Whether a response of this cluster has nothing to record."""
+        return self._clusters == [cluster]
 
     def accept(self) -> None:
         """From now on, all numbers come from the cluster that has responded last."""
@@ -225,7 +229,7 @@ class History:
 
     def _add(self, cluster: str, counter: Counter, value: int, how: How) -> None:
         key = hash(counter)
-        seen = self._recent.pop(key, None) or self._older.pop(key, None)
+        seen = self._recent.get(key) or self._older.get(key)
         if not seen or seen.cluster != cluster:
             seen = _Seen(cluster)
         seen.add(value, how)

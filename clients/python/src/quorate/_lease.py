@@ -14,14 +14,15 @@ import math
 import os
 import random
 import threading
+import weakref
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any, ClassVar, TypeVar
 
-from ._core import Core, end_of_wait
+from . import pb
+from ._core import end_of_wait
 from ._flavor import F, Handle, Scope, operation
-from ._runner import as_error, finished, log, process
-from ._status import is_denied_permanently, is_fault, is_transient
+from ._runner import Work, as_error, finished, log, process
+from ._status import DENIALS, is_denied_permanently, is_fault, is_transient
 from ._values import Seconds, duration, now, seconds
 from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
 
@@ -29,7 +30,6 @@ L = TypeVar("L", bound="Lease[Any]")
 
 # The clocks of client and node may differ in speed by a twentieth.
 _CLAIMED_SHARE = 0.95
-_ATTEMPT_SECONDS_MIN = 0.25
 _PAUSE_SECONDS = 0.25
 
 
@@ -40,13 +40,15 @@ async def sleep_until(moment: float) -> None:
 
 
 class Grant(Scope[F]):
-    """Subclasses set `_LABEL`, and implement the three calls."""
+    """Subclasses set `_LABEL`, and implement `_acquire`, `_renewal` and `_release`."""
 
     # Names the grant in messages. It may refer to the fields of the request.
     _LABEL: ClassVar[str]
 
-    def __init__(self, parent: Handle[F], request: Any) -> None:
+    def __init__(self, parent: Handle[F], request: Any, session: "Lease[Any] | None" = None) -> None:
         super().__init__(parent)
+        # The caller's session, if it is bound to one.
+        self._bound_to = session
         self._request = request
         self._label = self._LABEL.format(request=request)
         self._ttl = 0.0
@@ -61,11 +63,19 @@ class Grant(Scope[F]):
         """Sends `_request`, and returns the TTL in seconds."""
         raise NotImplementedError
 
-    async def _renew(self, core: Core) -> float:
+    def _renewal(self) -> pb.session.KeepAliveRequest:
         raise NotImplementedError
 
     async def _release(self) -> None:
         raise NotImplementedError
+
+    async def _renew(self, limit: float = math.inf) -> float:
+        return await self._core.renewals.renew(self._renewal(), self._ttl, limit)
+
+    async def _withdraw(self) -> None:
+        """Ends a grant that may have crossed a failure or a cancellation. The same id gets it again."""
+        await self._acquire()
+        await self._release()
 
     async def _granted(self, sent: float) -> float:
         """Returns the time from which the TTL counts."""
@@ -87,12 +97,16 @@ class Grant(Scope[F]):
         self._tasks.append(task)
         self._core.runner.cleanups.add(self._close)
         self._wait_ends, is_last = end_of_wait(self._request), False
+        # The cluster refuses a session's second request until its first one is withdrawn.
+        if self._bound_to and (ending := self._bound_to._ending.get(self._label)):
+            await asyncio.wait([ending], timeout=self._core.timeout / 2)
         while True:
             sent, self._is_in_doubt = now(), True
             try:
                 self._ttl = await self._acquire()
             except (Refused, Unavailable):
-                self._is_in_doubt = False
+                # A place that a refused call has kept would stay as long as the caller's session.
+                self._is_in_doubt = self._bound_to is not None and getattr(self._request, "keep_place", False)
                 raise
             self._is_granted = True
             try:
@@ -114,9 +128,8 @@ class Grant(Scope[F]):
         while True:
             await sleep_until(due)
             sent = now()
-            limit = min(max(self._ttl / 3, _ATTEMPT_SECONDS_MIN), self._core.timeout)
             try:
-                self._ttl = await self._renew(replace(self._core, timeout=limit))
+                self._ttl = await self._renew()
             except Exception as error:
                 if self._core.runner.is_closed:
                     return
@@ -128,6 +141,8 @@ class Grant(Scope[F]):
 
     async def _close(self) -> None:
         self._closing = self._closing or self._core.runner.finish(self._end())
+        if self._bound_to:
+            self._bound_to._ending[self._label] = self._closing
         await asyncio.shield(self._closing)
 
     async def _end(self) -> None:
@@ -139,19 +154,29 @@ class Grant(Scope[F]):
         # A daemon thread continues its work until the process is gone.
         if process.is_exiting and self._thread.daemon and self._thread.is_alive():
             return
+        if not self._is_granted and not (self._is_in_doubt and self._request.request_id):
+            return
+        release = self._release if self._is_granted else self._withdraw
         try:
-            if self._is_in_doubt and not self._is_granted and self._request.request_id:
-                # The grant may have crossed the cancellation. The same id gets it again, or ends the wait.
-                if hasattr(self._request, "wait"):
-                    self._request.wait.FromSeconds(0)
-                await self._acquire()
-            elif not self._is_granted:
-                return
-            await self._release()
+            await release()
         except (FailedPrecondition, NotFound) as error:
             self._was_gone(error)
         except QuorateError as error:
-            log.warning("release failed for %s, which expires after its TTL: %s", self._label, error)
+            if self._bound_to:
+                self._core.runner.background(self._repeat(release, self._bound_to))
+            log.warning("release failed for %s, which ends with its session: %s", self._label, error)
+
+    @staticmethod
+    async def _repeat(release: Callable[[], Work[None]], session: "Lease[Any]") -> None:
+        """The caller's session does not expire, so a release is repeated until the cluster answers."""
+        while session.held:
+            try:
+                return await release()
+            except QuorateError as error:
+                if not is_transient(error) and (not isinstance(error, DENIALS) or is_denied_permanently(error)):
+                    return None
+            await asyncio.sleep(_PAUSE_SECONDS)
+        return None
 
     def _was_gone(self, error: QuorateError) -> None:
         pass
@@ -160,11 +185,20 @@ class Grant(Scope[F]):
 class Lease(Grant[F]):
     """A grant that guards work, so that its loss is reported."""
 
-    def __init__(self, parent: Handle[F], request: Any, on_lost: Callable[[], object] | None, cancel: bool) -> None:
-        super().__init__(parent, request)
+    def __init__(
+        self,
+        parent: Handle[F],
+        request: Any,
+        on_lost: Callable[[], object] | None,
+        cancel: bool,
+        session: "Lease[Any] | None" = None,
+    ) -> None:
+        super().__init__(parent, request, session)
         if not self._is_async and inspect.iscoroutinefunction(on_lost):
             raise TypeError("an on_lost with `async def` needs quorate.aio.Client")
         self._on_lost = on_lost
+        # For a session: the tasks that end its grants, by their labels.
+        self._ending: weakref.WeakValueDictionary[str, asyncio.Task[None]] = weakref.WeakValueDictionary()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._cancels = cancel
         self._pid = os.getpid()
@@ -186,6 +220,8 @@ class Lease(Grant[F]):
         left = self._valid_until - moment
         if is_claimed and left <= 0:
             self._lose(f"it was not renewed in time{self._last_failure}")
+        elif is_claimed and self._bound_to and not self._bound_to.held:
+            self._lose("its session has ended")
         return max(left, 0) if self._is_claimed else 0
 
     @property
@@ -247,11 +283,12 @@ class Lease(Grant[F]):
 
     async def _granted(self, sent: float) -> float:
         # After a wait in the queue the time of the grant is unknown, and only a renewal determines it.
-        is_confirmed, outage_began = now() - sent < self._ttl / 3, math.inf
+        # So is the last renewal of the caller's session.
+        is_confirmed, outage_began = now() - sent < self._ttl / 3 and not self._bound_to, math.inf
         while not is_confirmed:
             sent = now()
             try:
-                self._ttl = await self._renew(self._core)
+                self._ttl = await self._renew(self._core.timeout)
                 is_confirmed, outage_began = now() - sent < self._ttl * _CLAIMED_SHARE, math.inf
             except QuorateError as error:
                 outage_began = min(outage_began, sent)

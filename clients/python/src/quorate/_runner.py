@@ -1,4 +1,4 @@
-"""The background thread on which all coroutines of the package run, and the ways to wait for them.
+"""The background thread for renewals, streams, retries and the calls of asyncio, and the ways to wait for them.
 
 Renewals therefore continue while the user's thread or event loop is busy. The thread starts with the
 first call, so that a process can fork before that.
@@ -30,6 +30,7 @@ log = logging.getLogger("quorate")
 
 _EXIT_SECONDS = 2
 _RECORDS_MAX = 10_000
+_STARTS_MAX = 8
 _THREAD_NAME = "quorate-client-loop"
 
 
@@ -41,6 +42,7 @@ class _Process:
         # The loop itself refers to its tasks only weakly.
         self.tasks: set[asyncio.Task[Any]] = set()
         self.records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
+        self.starts = asyncio.Semaphore(_STARTS_MAX)
         self.is_exiting = False
         self.is_unsafe_fork = False
 
@@ -50,9 +52,14 @@ process = _Process()
 _inherited: list[object] = []
 
 
+def is_on_loop() -> bool:
+    """Whether this is the background thread."""
+    return threading.current_thread().name == _THREAD_NAME
+
+
 def _logs_here(record: logging.LogRecord) -> bool:
     """Passes the records of the loop to another thread, and drops them if its handlers are stuck."""
-    if process.is_exiting or threading.current_thread().name != _THREAD_NAME:
+    if process.is_exiting or not is_on_loop():
         return True
     if process.records.qsize() < _RECORDS_MAX:
         process.records.put(record)
@@ -201,14 +208,21 @@ class Runner:
 
     def block(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's thread. Ctrl-C cancels the work, unless it `closes` something."""
-        if threading.current_thread().name == _THREAD_NAME:
+        if is_on_loop():
             raise RuntimeError("a finalizer on the client's own thread cannot wait for a call")
         return _block(self._started(), lambda: self._run(start, closes))
 
     async def wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's event loop. Cancelling cancels the work, unless it `closes` something."""
         loop = self._started()
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(start, closes), loop))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run_in_turn(start, closes), loop))
+
+    async def _run_in_turn(self, start: Callable[[], Work[T]], closes: bool) -> T:
+        """Each round of the loop starts only a few calls of a burst, so that renewals get their turn."""
+        if not closes:
+            async with process.starts:
+                await asyncio.sleep(0)
+        return await self._run(start, closes)
 
     def soon(self, action: Callable[[], object]) -> None:
         """Runs a function on the loop. It takes no lock, so finalizers and signal handlers may call it."""
@@ -233,8 +247,19 @@ class Runner:
     def stopped(self) -> QuorateError | None:
         """Why its background tasks no longer run."""
         if self._loop is not None and self._loop is not process.loop:
-            return ClientClosed("the client was connected before a fork, and does not run in this process")
+            return ClientClosed(
+                "the client was connected before a fork, and does not run in this process; connect it after the fork"
+            )
         return ClientClosed("the client was closed") if self.is_closed else None
+
+    def allows_direct_call(self) -> bool:
+        """Whether this thread may call gRPC itself.
+
+        A signal handler can interrupt the main thread while it holds a mutex of all gRPC calls. If the handler
+        then released a lock, it would wait forever.
+        """
+        is_at_risk = self.cleanups and threading.current_thread() is threading.main_thread()
+        return not (is_at_risk or self.stopped or process.is_exiting)
 
     @property
     def is_connected(self) -> bool:

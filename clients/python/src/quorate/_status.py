@@ -1,5 +1,6 @@
 """Turns a gRPC status into an exception, and decides what it means for earlier and later attempts."""
 
+import random
 from typing import Any
 
 import grpc
@@ -88,6 +89,25 @@ def from_rpc(failure: Any) -> QuorateError:
     if not reason and "TSI_DATA_CORRUPTED" in message:
         message += "; the node may require a client certificate that it trusts: check tls_client_cert"
     return error(message, code=code, reason=reason, metadata=metadata, retry_after=retry_after)
+
+
+def from_renewal(refusal: Any) -> QuorateError:
+    """The exception for a renewal that was refused on its stream."""
+    code = next(code for code in Code if code.value[0] == refusal.code)
+    error = _BY_REASON.get(refusal.reason) or _BY_CODE.get(code, errors.Refused)
+    return error(refusal.message, code=code, reason=refusal.reason)
+
+
+def unchanged(error: QuorateError) -> QuorateError:
+    """The error for a call that is known to have changed nothing."""
+    if isinstance(error, OutcomeUnknown):
+        return Unavailable(str(error), code=error.code, reason=error.reason, metadata=error.metadata)
+    return error
+
+
+def backoff(failures: int) -> float:
+    """The pause after so many failures, in seconds: exponential with jitter, up to half a second."""
+    return min(0.01 * 2.0 ** min(failures, 10), 0.5) * random.uniform(0.5, 1)
 
 
 def is_transient(error: QuorateError) -> bool:

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from . import pb
 from ._core import Core, method_of
-from ._flavor import Async, Blocking, F, Handle, Stream, T, operation
+from ._flavor import Async, Blocking, F, Handle, Stream, T, direct, operation
 from ._history import History
 from ._nodes import open_channel
 from ._runner import Work
@@ -43,6 +43,7 @@ class BaseClient(Handle[F]):
     Args:
         endpoints: The nodes as `HOST:PORT`, in a list or separated by commas.
         timeout: The limit of each call with its retries, in seconds; default 5. Waits are added to it.
+            With asyncio, 96 calls are in flight at a time; further ones wait within this limit.
         reconnect_timeout: How long streams, consumers and waits for a lock outlast an outage; default no limit.
         tls_ca: A PEM file with the CAs to trust. It turns TLS on.
         tls_client_cert: A PEM file with the client's certificate, for nodes that require one.
@@ -149,6 +150,7 @@ class BaseClient(Handle[F]):
         lock_delay: Seconds | None = None,
         owner: str | None = None,
         value: str = "",
+        session: Session[F] | None = None,
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> Lock[F]:
@@ -165,6 +167,7 @@ class BaseClient(Handle[F]):
             lock_delay: If it expires, it keeps others out for this much longer; at most 60 s.
             owner: A label for operators; by default the host and the process id.
             value: A text that the holder publishes.
+            session: Binds it to an open session, whose TTL replaces `ttl`. A session holds a lock only once.
             on_lost: Called in a new thread if it is lost; an `async def` runs in the block's event loop.
             cancel: Whether a loss cancels the body of an `async with` block.
         """
@@ -175,7 +178,7 @@ class BaseClient(Handle[F]):
             value=value,
             **_terms(ttl, wait, lock_delay, owner),
         )
-        return Lock(self, request, on_lost, cancel)
+        return Lock(self, request, on_lost, cancel, session)
 
     def leadership(
         self,
@@ -186,6 +189,7 @@ class BaseClient(Handle[F]):
         wait: Seconds | None = None,
         lock_delay: Seconds | None = None,
         owner: str | None = None,
+        session: Session[F] | None = None,
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> Leadership[F]:
@@ -194,7 +198,7 @@ class BaseClient(Handle[F]):
         Observers see `value`, such as an address. Everything else is as for `lock`.
         """
         request = pb.election.CampaignRequest(name=name, value=value, **_terms(ttl, wait, lock_delay, owner))
-        return Leadership(self, request, on_lost, cancel)
+        return Leadership(self, request, on_lost, cancel, session)
 
     def session(
         self,
@@ -204,7 +208,7 @@ class BaseClient(Handle[F]):
         on_lost: Callable[[], object] | None = None,
         cancel: bool = True,
     ) -> Session[F]:
-        """A session for a `with` block. Keys that are written with it end with it. Otherwise as `lock`."""
+        """A session for a `with` block. Keys, locks and instances that get it end with it. Otherwise as `lock`."""
         request = pb.session.OpenSessionRequest(ttl=_ttl(ttl), owner=process_name() if owner is None else owner)
         return Session(self, request, on_lost, cancel)
 
@@ -221,18 +225,21 @@ class BaseClient(Handle[F]):
         metadata: Mapping[str, str] | None = None,
         probe: Probe | None = None,
         deregister_critical_after: Seconds | None = None,
+        session: Session[F] | None = None,
     ) -> Registration[F]:
         """Keeps an instance at `host:port` registered during a `with` block.
 
         If the process dies, the instance expires after `ttl` seconds (1 s to 24 h). It replaces an instance
-        with the same `instance_id`. With a `probe`, it is critical until it has passed it.
+        with the same `instance_id`. With a `probe`, it is critical until it has passed it. With a
+        `session`, it ends with that instead.
         """
         if deregister_critical_after is not None and seconds(deregister_critical_after) == 0:
             raise ValueError("deregister_critical_after must be at least 1 s, or None to keep a critical instance")
         request = pb.discovery.RegisterRequest(
             service=service,
             address=address,
-            ttl=_ttl(ttl),
+            ttl=None if session else _ttl(ttl),
+            session_id=session.id if session else 0,
             instance_id=instance_id,
             zone=zone,
             weight=positive("weight", weight),
@@ -241,7 +248,7 @@ class BaseClient(Handle[F]):
             probe=probe._encoded() if probe else None,
             deregister_critical_after=duration(deregister_critical_after),
         )
-        return Registration(self, request)
+        return Registration(self, request, session)
 
     def config(
         self,
@@ -280,7 +287,7 @@ class BaseClient(Handle[F]):
         """
         return await Result(self, execution(statement, params, min_position, request_id))._opened()
 
-    @operation
+    @direct
     async def sql_get(
         self, view: str, *key: Any, min_position: int = 0, stale: bool = False, page_token: bytes | None = None
     ) -> ViewRows:
@@ -325,7 +332,7 @@ class BaseClient(Handle[F]):
 
         It has TLS and keepalives, but no retries. The caller closes it.
         """
-        node = await self._core.pick_within(self._core.timeout, to_leader=True)
+        node = await self._core.nodes.pick_within(self._core.timeout, to_leader=True)
         return open_channel(self._core.nodes.settings, node.address), node.metadata()
 
     def with_timeout(self: C, timeout: Seconds) -> C:

@@ -17,7 +17,7 @@ from typing import Any, Generic, Literal
 from . import pb
 from ._core import Core
 from ._decode import convert, parse
-from ._flavor import F, Handle, Scope, Stream, T, operation
+from ._flavor import F, Handle, Scope, Stream, T, direct, operation
 from ._runner import as_error, as_exception, finished, in_thread, log
 from ._settings import File
 from ._status import Code, is_transient
@@ -70,7 +70,7 @@ async def _versions(core: Core, name: str) -> AsyncGenerator[list[Document | Non
 class Configs(Handle[F]):
     """`client.configs`: the documents themselves. `Client.config` follows one as a typed value."""
 
-    @operation
+    @direct
     async def publish(
         self,
         name: str,
@@ -102,13 +102,13 @@ class Configs(Handle[F]):
         )
         return (await self._core.call(request, pb.config.PublishResponse)).version
 
-    @operation
+    @direct
     async def get(self, name: str, *, version: int = 0) -> Document:
         """The newest version, or one of the last 100. Raises `ConfigNotFound`."""
         request = pb.config.GetRequest(name=name, version=version)
         return _document((await self._core.call(request, pb.config.GetResponse)).document)
 
-    @operation
+    @direct
     async def rollback(
         self, name: str, version: int, *, author: str = "", comment: str = "", request_id: str | None = None
     ) -> int:
@@ -118,7 +118,7 @@ class Configs(Handle[F]):
         )
         return (await self._core.call(request, pb.config.RollbackResponse)).version
 
-    @operation
+    @direct
     async def delete(self, name: str, *, request_id: str | None = None) -> None:
         """Deletes a document with its history. Raises `ConfigNotFound`."""
         await self._core.call(
@@ -166,7 +166,12 @@ class Config(Scope[F], Generic[F, T]):
 
     @property
     def value(self) -> T:
-        """The newest valid value. Read it once for each request, so that all fields are of one version."""
+        """The newest valid value. Read it once for each request, so that all fields are of one version.
+
+        Raises `ClientClosed` once nothing follows the document: after a fork, or after the client was closed.
+        """
+        if (stopped := self._core.runner.stopped) and not self._is_closed:
+            raise stopped
         return self._loaded()[0]
 
     @property

@@ -1,14 +1,14 @@
 """Service discovery: registering an instance, and finding the instances of a service."""
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, Collection, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
 
 from . import pb
-from ._core import Core
-from ._flavor import F, Handle, Stream, operation
-from ._lease import Grant
+from ._flavor import F, Handle, Stream, direct, operation
+from ._lease import Grant, Lease
 from ._runner import log
 from ._values import Seconds, duration, from_message, now, seconds
 from .errors import InvalidArgument, NotFound, QuorateError
@@ -77,8 +77,8 @@ class Registration(Grant[F]):
 
     _LABEL = "the instance of {request.service!r}"
 
-    def __init__(self, parent: Handle[F], request: pb.discovery.RegisterRequest) -> None:
-        super().__init__(parent, request)
+    def __init__(self, parent: Handle[F], request: pb.discovery.RegisterRequest, session: Lease[Any] | None) -> None:
+        super().__init__(parent, request, session)
         self._error: QuorateError | None = None
         self._ids: dict[str, Any] = {}
         self._valid_until = 0.0
@@ -132,15 +132,18 @@ class Registration(Grant[F]):
         self._ids = {name: getattr(self._request, name) for name in ("service", "instance_id", "registration_id")}
         return seconds(done.ttl)
 
-    async def _renew(self, core: Core) -> float:
+    def _renewal(self) -> pb.session.KeepAliveRequest:
+        return pb.session.KeepAliveRequest(instance=pb.discovery.RenewRequest(**self._ids))
+
+    async def _renew(self, limit: float = math.inf) -> float:
         try:
-            return seconds((await core.call(pb.discovery.RenewRequest(**self._ids), pb.discovery.RenewResponse)).ttl)
+            return await super()._renew(limit)
         except NotFound:
             self._valid_until = 0
         async with self._changing:
             log.warning("registering %s again", self._label)
             self._request.request_id = ""
-            return seconds((await core.call(self._request, pb.discovery.RegisterResponse)).ttl)
+            return seconds((await self._core.call(self._request, pb.discovery.RegisterResponse)).ttl)
 
     async def _release(self) -> None:
         await self._core.call(pb.discovery.DeregisterRequest(**self._ids), pb.discovery.DeregisterResponse)
@@ -163,7 +166,7 @@ class Registration(Grant[F]):
 class Services(Handle[F]):
     """`client.services`: finds instances. By default only those that should get calls, ordered by id."""
 
-    @operation
+    @direct
     async def resolve(
         self,
         service: str,

@@ -1,18 +1,21 @@
 """Event streams: appends, reads, subscriptions and retention."""
 
+import builtins
 import json
 import uuid
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, fields, is_dataclass, replace
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from typing import Any, Literal
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import pb
-from ._flavor import F, Handle, Stream, T, operation
+from ._decode import convert
+from ._flavor import F, Handle, Stream, T, direct, operation
 from ._history import History
 from ._status import Code
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
@@ -28,6 +31,7 @@ Start = int | datetime | Literal["start", "end"]
 class Event:
     """An event to append. `data` is stored as JSON, unless it is bytes or None; at most 1 MiB.
 
+    A dataclass or a model of Pydantic in it becomes an object, and an enum its value.
     A `Decimal`, date, `datetime` or UUID in it becomes text, and a `timedelta` milliseconds, as in SQL.
     `id` may be any text but the empty one. If a stream has events with these ids already, they are not appended again.
     `stream` is for an append to several streams. `event_time` needs a time zone.
@@ -68,6 +72,11 @@ class RecordedEvent:
     def json(self) -> Any:
         """Parses the data; None if there is none."""
         return None if self.data is None else json.loads(self.data)
+
+    def parse(self, into: "builtins.type[T]") -> T:
+        """The data as a dataclass or a model of Pydantic. Raises `ValueError` if it does not fit."""
+        parsed: T = convert(self.json(), into, is_event=True)
+        return parsed
 
 
 @dataclass(frozen=True)
@@ -130,6 +139,14 @@ def _as_json(value: object) -> object:
         return value / timedelta(milliseconds=1) if rest else millis
     if isinstance(value, Decimal | uuid.UUID):
         return format(value, "f" if isinstance(value, Decimal) else "")
+    if isinstance(value, set | frozenset):
+        return list(value)
+    if isinstance(value, Enum):
+        return value.value
+    if is_dataclass(value) and not isinstance(value, type):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+    if dump := getattr(value, "model_dump", None):
+        return dump(mode="json", by_alias=True)
     raise TypeError(f"the data of an event must be bytes or fit JSON, but it has a {type(value).__name__}")
 
 
@@ -222,7 +239,7 @@ def _resume_at(request: pb.event.ReadRequest | pb.event.SubscribeRequest, number
 class Events(Handle[F]):
     """`client.events`. Where a stream's name is optional, the empty name means all streams in their order."""
 
-    @operation
+    @direct
     async def append(
         self,
         stream: str,
@@ -415,7 +432,7 @@ class Events(Handle[F]):
         except StreamNotFound:
             return 0
 
-    @operation
+    @direct
     async def describe(self, stream: str) -> pb.event.Stream:
         """The stream's last version, size and limits. Raises `StreamNotFound` if it never existed."""
         return await self._describe(stream)
@@ -424,7 +441,7 @@ class Events(Handle[F]):
         request = pb.event.DescribeStreamRequest(stream=stream)
         return (await self._core.call(request, pb.event.DescribeStreamResponse)).stream
 
-    @operation
+    @direct
     async def set_limits(
         self,
         stream: str,
@@ -458,13 +475,13 @@ class Events(Handle[F]):
             request = pb.event.SetStreamLimitsRequest(stream=stream, limits=limits, request_id=as_uuid(request_id))
             await self._core.call(request, pb.event.SetStreamLimitsResponse)
 
-    @operation
+    @direct
     async def prefix_limits(self, prefix: str = "") -> Sequence[pb.event.PrefixLimits]:
         """The limits of the prefixes that start with this one."""
         request = pb.event.ListPrefixLimitsRequest(prefix=prefix)
         return list((await self._core.call(request, pb.event.ListPrefixLimitsResponse)).rules)
 
-    @operation
+    @direct
     async def delete(self, stream: str, *, expected_version: int | None = None, request_id: str | None = None) -> int:
         """Deletes a stream, and returns the number of its events. Raises `StreamNotFound` without one."""
         request = pb.event.DeleteStreamRequest(stream=stream, request_id=as_uuid(request_id))
@@ -472,13 +489,13 @@ class Events(Handle[F]):
             request.expected_version = expected_version
         return (await self._core.call(request, pb.event.DeleteStreamResponse)).deleted_count
 
-    @operation
+    @direct
     async def redact(self, stream: str, version: int, *, request_id: str | None = None) -> None:
         """Removes the data, metadata and headers of an event. Raises `NotFound` if it is not retained."""
         request = pb.event.RedactEventRequest(stream=stream, version=version, request_id=as_uuid(request_id))
         await self._core.call(request, pb.event.RedactEventResponse)
 
-    @operation
+    @direct
     async def erase(self, stream: str, *, request_id: str | None = None) -> pb.event.Erasure:
         """Starts to remove from all members' files what the stream no longer has, and its name if it is deleted.
 
@@ -487,7 +504,7 @@ class Events(Handle[F]):
         request = pb.event.EraseStreamRequest(stream=stream, request_id=as_uuid(request_id))
         return (await self._core.call(request, pb.event.EraseStreamResponse)).erasure
 
-    @operation
+    @direct
     async def erasure(self, erasure_id: int) -> pb.event.Erasure:
         """How far an erasure is, and what it leaves alone. Raises `NotFound` unless it is among the last 1,000.
 

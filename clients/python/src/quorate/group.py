@@ -11,11 +11,11 @@ from datetime import datetime
 from typing import Any, Literal, overload
 
 from . import pb
-from ._flavor import Async, Blocking, Caller, F, Handle, Stream, operation
+from ._flavor import Async, Blocking, Caller, F, Handle, Stream, direct, operation
 from ._runner import Work, as_error, log
 from ._status import is_fault, is_transient
 from ._values import Seconds, as_uuid, duration, now, positive, process_name, seconds
-from .errors import ClientClosed, LockLost, QuorateError
+from .errors import AlreadyExists, ClientClosed, LockLost, QuorateError
 from .event import Filter, RecordedEvent, Start, _filters, _recorded, _start, _time
 
 Strategy = Literal["round-robin", "ordered-by-stream", "ordered-by-key", "single-consumer"]
@@ -284,7 +284,7 @@ class Groups(Handle[F]):
         # Under the strategy `single-consumer`, two consumers with one name would count as one.
         return Consumer(self, group, name or f"{process_name()} {self._core.ids.draw()[-8:]}", batch)
 
-    @operation
+    @direct
     async def create(
         self,
         group: str,
@@ -313,17 +313,42 @@ class Groups(Handle[F]):
         request = pb.group.CreateRequest(group=settings, request_id=as_uuid(request_id), **_start(start))
         return (await self._core.call(request, pb.group.CreateResponse)).created
 
-    @operation
+    @direct
+    async def declare(
+        self,
+        group: str,
+        *,
+        stream: str = "",
+        filters: Iterable[Filter] = (),
+        start: Start = 0,
+        strategy: Strategy = "round-robin",
+        ack_timeout: Seconds | None = None,
+        max_attempts: int | None = None,
+    ) -> None:
+        """Creates a group, or gives an existing one this `ack_timeout` and `max_attempts`. Call it at each start.
+
+        The group keeps its position, and omitted settings. A change needs the right to administer it.
+        Raises `AlreadyExists` if the group has another stream, other filters or another strategy.
+        """
+        fixed: dict[str, Any] = {"stream": stream, "filters": list(filters), "start": start, "strategy": strategy}
+        try:
+            await Groups.create(self, group, **fixed, ack_timeout=ack_timeout, max_attempts=max_attempts)
+        except AlreadyExists:
+            # Without those two, it fails if the group differs in anything else.
+            await Groups.create(self, group, **fixed)
+            await Groups.update(self, group, ack_timeout=ack_timeout, max_attempts=max_attempts)
+
+    @direct
     async def describe(self, group: str) -> pb.group.Progress:
         """The group's settings, lag, and numbers of open and parked events."""
         return (await self._core.call(pb.group.DescribeRequest(group=group), pb.group.DescribeResponse)).progress
 
-    @operation
+    @direct
     async def consumers(self, group: str) -> Sequence[pb.group.Consumer]:
         """The consumers that have received events recently, with the numbers of events that they hold."""
         return (await self._core.call(pb.group.DescribeRequest(group=group), pb.group.DescribeResponse)).consumers
 
-    @operation
+    @direct
     async def update(
         self,
         group: str,
@@ -341,13 +366,13 @@ class Groups(Handle[F]):
         )
         return (await self._core.call(request, pb.group.UpdateResponse)).group
 
-    @operation
+    @direct
     async def seek(self, group: str, start: Start, *, request_id: str | None = None) -> pb.group.SeekResponse:
         """Moves the group backwards or forwards. It forgets its open and parked events."""
         request = pb.group.SeekRequest(group=group, request_id=as_uuid(request_id), **_start(start))
         return await self._core.call(request, pb.group.SeekResponse)
 
-    @operation
+    @direct
     async def delete(self, group: str, *, request_id: str | None = None) -> None:
         """Deletes the group. The events stay in their streams."""
         await self._core.call(

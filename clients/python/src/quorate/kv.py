@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import pb
-from ._flavor import F, Handle, Stream, operation
+from ._flavor import F, Handle, Stream, direct, operation
 from ._values import Data, Seconds, as_uuid, duration, encode
 from .errors import OutcomeUnknown, QuorateError, Refused, Unavailable
 from .lock import Fenced, Session
@@ -126,13 +126,13 @@ class Kv(Handle[F]):
     `request_id`, which may be any text but the empty one, take effect once within about 10 minutes.
     """
 
-    @operation
+    @direct
     async def get(self, key: Data, *, revision: int = 0) -> bytes | None:
         """The key's value, now or at `revision`; None if it does not exist."""
         found = await self._find(key, revision)
         return found.value if found else None
 
-    @operation
+    @direct
     async def entry(self, key: Data, *, revision: int = 0) -> Entry | None:
         """The same with the key's revisions."""
         return await self._find(key, revision)
@@ -141,7 +141,7 @@ class Kv(Handle[F]):
         found = await self._core.call(pb.kv.RangeRequest(key=encode(key), revision=revision), pb.kv.RangeResponse)
         return _entry(found.kvs[0]) if found.kvs else None
 
-    @operation
+    @direct
     async def revision(self, key: Data = b"\0") -> int:
         """The newest revision of all keys. With permissions, pass a key that the user may read."""
         return await self._revision(key)
@@ -165,7 +165,7 @@ class Kv(Handle[F]):
 
         return await Stream(self, pages())._opened()
 
-    @operation
+    @direct
     async def put(
         self,
         key: Data,
@@ -195,7 +195,7 @@ class Kv(Handle[F]):
             await self._core.call(lease, pb.session.OpenSessionResponse)
         except OutcomeUnknown as error:
             raise Unavailable(f"the key was not written, because its lease failed: {error}") from error
-        unused = 0
+        runner, unused = self._core.runner, 0
         # A caller that may not read the key leaves the old lease to expire.
         with contextlib.suppress(Refused):
             old = await self._core.call(pb.kv.RangeRequest(key=request.key, keys_only=True), pb.kv.RangeResponse)
@@ -203,13 +203,13 @@ class Kv(Handle[F]):
         try:
             revision = (await self._core.call(request, pb.kv.PutResponse)).revision
         except (Refused, Unavailable):
-            self._core.runner.finish(self._close_unused(request.lease_id))
+            runner.soon(lambda: runner.finish(self._close_unused(request.lease_id)))
             raise
         except OutcomeUnknown as error:
             error.request_id = None  # A repetition has another lease, and so is another request.
             raise
         if unused:
-            self._core.runner.finish(self._close_unused(unused))
+            runner.soon(lambda: runner.finish(self._close_unused(unused)))
         return revision
 
     async def _close_unused(self, lease_id: int) -> None:
@@ -220,7 +220,7 @@ class Kv(Handle[F]):
                 request = pb.session.CloseSessionRequest(session_id=found.session.session_id)
                 await self._core.call(request, pb.session.CloseSessionResponse)
 
-    @operation
+    @direct
     async def delete(
         self,
         key: Data,
@@ -237,7 +237,7 @@ class Kv(Handle[F]):
         request.MergeFrom(_deletion(key, prefix))
         return (await self._core.call(request, pb.kv.DeleteRangeResponse)).deleted
 
-    @operation
+    @direct
     async def txn(
         self,
         when: Iterable[pb.kv.Compare] = (),

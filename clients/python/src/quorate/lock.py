@@ -5,12 +5,10 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from . import pb
-from ._core import Core
-from ._flavor import F, Handle, Scope, Stream, operation
+from ._flavor import F, Handle, Scope, Stream, direct, operation
 from ._lease import Lease
-from ._status import Code
 from ._values import seconds
-from .errors import LockLost, NotFound
+from .errors import LockLost
 
 
 class Fenced(Protocol):
@@ -26,8 +24,17 @@ class Fence(Lease[F]):
 
     _proof: pb.kv.HeldLock | None = None
 
-    def __init__(self, parent: Handle[F], request: Any, on_lost: Callable[[], object] | None, cancel: bool) -> None:
-        super().__init__(parent, request, on_lost, cancel)
+    def __init__(
+        self,
+        parent: Handle[F],
+        request: Any,
+        on_lost: Callable[[], object] | None,
+        cancel: bool,
+        session: "Session[Any] | None",
+    ) -> None:
+        super().__init__(parent, request, on_lost, cancel, session)
+        request.session_id = session.id if session else 0
+        request.keep_place = not request.HasField("wait") or seconds(request.wait) > 0
         self.name: str = request.name
 
     @property
@@ -41,6 +48,10 @@ class Fence(Lease[F]):
     def fencing_token(self) -> int:
         """Larger than the tokens of all earlier holders. Pass it to the resource that the lock protects."""
         return self.proof.fencing_token
+
+    def _renewal(self) -> pb.session.KeepAliveRequest:
+        lock = pb.lock.RenewRequest(name=self.proof.name, fencing_token=self.fencing_token)
+        return pb.session.KeepAliveRequest(lock=lock)
 
 
 class Lock(Fence[F]):
@@ -56,9 +67,9 @@ class Lock(Fence[F]):
         self._proof = pb.kv.HeldLock(name=self.name, fencing_token=grant.fencing_token)
         return seconds(grant.ttl)
 
-    async def _renew(self, core: Core) -> float:
-        request = pb.lock.RenewRequest(name=self.name, fencing_token=self.fencing_token)
-        return seconds((await core.call(request, pb.lock.RenewResponse)).ttl)
+    async def _withdraw(self) -> None:
+        request = pb.lock.ReleaseRequest(name=self.name, acquire_request_id=self._request.request_id)
+        await self._core.call(request, pb.lock.ReleaseResponse)
 
     async def _release(self) -> None:
         request = pb.lock.ReleaseRequest(name=self.name, fencing_token=self.fencing_token)
@@ -70,7 +81,7 @@ class Leadership(Fence[F]):
 
     _LABEL = "the leadership of {request.name!r}"
 
-    @operation
+    @direct
     async def proclaim(self, value: str) -> None:
         """Changes the value that observers see; at most 1,024 bytes. Raises `LockLost` if it is lost."""
         request = pb.election.ProclaimRequest(name=self.name, fencing_token=self.fencing_token, value=value)
@@ -81,9 +92,9 @@ class Leadership(Fence[F]):
         self._proof = pb.kv.HeldLock(name=grant.lock, fencing_token=grant.fencing_token)
         return seconds(grant.ttl)
 
-    async def _renew(self, core: Core) -> float:
-        request = pb.election.RenewRequest(name=self.name, fencing_token=self.fencing_token)
-        return seconds((await core.call(request, pb.election.RenewResponse)).ttl)
+    async def _withdraw(self) -> None:
+        request = pb.election.ResignRequest(name=self.name, campaign_request_id=self._request.request_id)
+        await self._core.call(request, pb.election.ResignResponse)
 
     async def _release(self) -> None:
         request = pb.election.ResignRequest(name=self.name, fencing_token=self.fencing_token)
@@ -91,7 +102,7 @@ class Leadership(Fence[F]):
 
 
 class Session(Lease[F]):
-    """A session, whose keys are deleted when it ends. See `Client.session`."""
+    """A session, whose keys, locks and instances end with it. See `Client.session`."""
 
     _LABEL = "the session"
     _id = 0
@@ -108,12 +119,8 @@ class Session(Lease[F]):
         self._id = opened.session_id
         return seconds(opened.ttl)
 
-    async def _renew(self, core: Core) -> float:
-        # On the wire, a stream with one message in each direction is a unary call.
-        renewed = await core.call(pb.session.KeepAliveRequest(session_id=self.id), pb.session.KeepAliveResponse)
-        if renewed.expired:
-            raise NotFound(f"session {self.id} has ended", code=Code.NOT_FOUND, reason="SESSION_NOT_FOUND")
-        return seconds(renewed.ttl)
+    def _renewal(self) -> pb.session.KeepAliveRequest:
+        return pb.session.KeepAliveRequest(session_id=self.id)
 
     async def _release(self) -> None:
         await self._core.call(pb.session.CloseSessionRequest(session_id=self.id), pb.session.CloseSessionResponse)
@@ -136,7 +143,7 @@ def _leader(state: pb.election.LeaderResponse | pb.election.ObserveResponse) -> 
 class Elections(Handle[F]):
     """`client.elections`: finds leaders. `Client.leadership` enters an election."""
 
-    @operation
+    @direct
     async def leader(self, name: str) -> Leader | None:
         """The current leader, if there is one."""
         return _leader(await self._core.call(pb.election.LeaderRequest(name=name), pb.election.LeaderResponse))

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import grpc
 
 from .. import pb
-from .._flavor import F, Handle, Stream, operation
+from .._flavor import F, Handle, Stream, direct, operation
 from .._values import Seconds, duration, positive, process_name
 from ..discovery import Probe
 from ._view import View
@@ -20,7 +20,7 @@ from .router import Options, Router
 class Shards(Handle[F]):
     """`client.shards`. All calls but `define` and `list` raise `ShardSetNotFound` for an unknown set."""
 
-    @operation
+    @direct
     async def define(
         self,
         name: str,
@@ -114,7 +114,7 @@ class Shards(Handle[F]):
         """
         return Router(self, name, credentials, options)
 
-    @operation
+    @direct
     async def describe(self, name: str) -> Assignment:
         """A set with its members and all its shards."""
         request = pb.shard.DescribeRequest(name=name)
@@ -150,13 +150,13 @@ class Shards(Handle[F]):
         pages = self._core.pages(pb.shard.ListRequest(prefix=prefix), pb.shard.ListResponse, lambda page: page.sets)
         return [ShardSet._of(settings) async for page in pages for settings in page]
 
-    @operation
+    @direct
     async def pin(self, name: str, shard: int, instance_id: str | None) -> None:
         """Moves a shard to a member and keeps it there, outside of that member's share. None removes the pin."""
         request = pb.shard.PinRequest(name=name, shard=shard, instance_id=instance_id or "")
         await self._core.call(request, pb.shard.PinResponse)
 
-    @operation
+    @direct
     async def delete(self, name: str) -> None:
         """Deletes a set. Raises `ShardSetInUse` while a member is present or a shard is held."""
         await self._core.call(pb.shard.DeleteRequest(name=name), pb.shard.DeleteResponse)

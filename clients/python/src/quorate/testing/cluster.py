@@ -181,6 +181,16 @@ class Cluster:
         """The addresses of all nodes."""
         return [node.address for node in self.nodes]
 
+    @property
+    def env(self) -> dict[str, str]:
+        """The variables with which `quorate.Client()` and the command line reach this cluster."""
+        names = ("token", "token_file", "tls_ca", "tls_client_cert", "tls_client_key")
+        used = {name: value for name in names if (value := self._settings.get(name)) and not callable(value)}
+        return {
+            "QUORATE_ENDPOINTS": ",".join(self.endpoints),
+            **{f"QUORATE_{name.upper()}": str(value) for name, value in used.items()},
+        }
+
     def _arguments(self, settings: dict[str, Any]) -> dict[str, Any]:
         # Machines that run tests are often overloaded.
         return {

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, overload
 
 from .. import pb
-from .._flavor import Async, Blocking, Caller, F, Stream, operation
+from .._flavor import Async, Blocking, Caller, F, Stream, direct, operation
 from .._runner import Work, log
 from .._values import as_uuid
 from ..errors import QuorateError, ResourceNotFound, WrongResource
@@ -27,7 +27,7 @@ class WriteResult(TxnResult):
 class Transactions(Caller[F]):
     """`client.transactions`. `Client.transaction` begins a two-phase commit."""
 
-    @operation
+    @direct
     async def write(
         self,
         when: Iterable[pb.kv.Compare] = (),
@@ -118,13 +118,13 @@ class Transactions(Caller[F]):
         request = pb.transaction.ListResourcesRequest(prefix=prefix)
         return self._core.pages(request, pb.transaction.ListResourcesResponse, lambda page: page.resources)
 
-    @operation
+    @direct
     async def describe(self, transaction_id: str) -> pb.transaction.Transaction:
         """A transaction's state and branches. Raises `TransactionNotFound` if the user may see nothing of it."""
         request = pb.transaction.DescribeRequest(transaction_id=transaction_id)
         return (await self._core.call(request, pb.transaction.DescribeResponse)).transaction
 
-    @operation
+    @direct
     async def abort(self, transaction_id: str, reason: str = "", *, resource: str = "") -> pb.transaction.Transaction:
         """Aborts a transaction unless it is decided, and returns it. Check its state: it may be committed.
 
