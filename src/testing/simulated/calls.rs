@@ -154,7 +154,10 @@ fn a_waiter_whose_client_vanished_is_taken_out_when_its_connection_is_given_up()
         let client = world.client_of(world.ids().filter(|id| *id != at));
         client.locks().acquire(waiting("holder", Some(0))).await.expect("free");
         let waiter = world.client_of([at]);
-        let call = tokio::spawn(async move { waiter.locks().acquire(waiting("w", None)).await });
+        // With its own id, a request does not ask to keep its place.
+        let request_id = uuid::Uuid::from_u128(7).to_string();
+        let request = AcquireRequest { request_id, ..waiting("w", None) };
+        let call = tokio::spawn(async move { waiter.locks().acquire(request).await });
         line_of(&client, 1).await;
         world.cut("client", &name(at));
         let took = line_of(&client, 0).await;

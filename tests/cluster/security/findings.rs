@@ -19,7 +19,7 @@ use super::{
     listeners::{ADS, EXCHANGE, REFLECTION, Script, many_messages, unfinished_message},
     target::{HOME, MIB, Target, must},
 };
-use crate::{eventually, page};
+use crate::eventually;
 
 const KEEP_ALIVE: &str = "/quorate.session.v1.SessionService/KeepAlive";
 
@@ -139,11 +139,10 @@ async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant(
     for _ in 0..3 {
         sockets.push(attack(&target.listener("client").port, HOME, &script, Some(&token)).await);
     }
-    eventually("reads to lack memory", async || {
-        let (_, text) = page(target.cluster.admin_address(1), "/metrics")?;
-        // The node closes a stalled connection only once responses have waited in vain.
-        let closed = r#"reason="stalled"}"#;
-        text.lines().any(|line| line.contains(closed) && !line.ends_with(" 0")).then_some(())
+    // A connection starts 2,048 reads of 16 KiB each, which wait once its responses have filled its share.
+    eventually("reads to wait for memory", async || {
+        let are_open = target.metric("quorate_connection_state_bytes") >= 32 * MIB;
+        (are_open && target.metric("quorate_buffered_bytes") >= 8 * MIB).then_some(())
     })
     .await;
     must("the tenant's watch", async { target.tenant().await?.is_served().await }).await;
