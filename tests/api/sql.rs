@@ -2,6 +2,7 @@
 
 mod catalog;
 mod first_look;
+mod omissions;
 mod parameters;
 mod permissions;
 mod programs;
@@ -44,9 +45,9 @@ pub(crate) async fn append(client: &Client, stream: &str, data: impl IntoIterato
 
 /// Appends events of 10 kB to `t`, 50 at a time.
 async fn fill(client: &Client, numbers: std::ops::Range<usize>) {
-    for first in numbers.step_by(50) {
+    for first in numbers.step_by(10) {
         let event = |n| json!({"n": n, "text": format!("{n:010000}")});
-        append(client, "t", (first..first + 50).map(event)).await;
+        append(client, "t", (first..first + 10).map(event)).await;
     }
 }
 

@@ -39,7 +39,6 @@ impl FlinkArgs {
             options.push((servers, addresses(context).await?));
         }
         let pieces = split(script);
-        let mut streams = Vec::new();
         for (number, piece) in (1..).zip(&pieces) {
             let mut statement = catalog.statement(piece.text);
             // An unknown name may be a stream. Its inferred source is added, and planning is
@@ -48,10 +47,6 @@ impl FlinkArgs {
                 && let Some(source) = inferred(context, name).await
             {
                 catalog.insert(name, &source);
-                streams.push(name.to_string());
-                statement = catalog.statement(piece.text);
-            }
-            if statement.is_err() && catalog.offer_times(&streams) {
                 statement = catalog.statement(piece.text);
             }
             let translated = match statement
@@ -90,7 +85,8 @@ async fn read_catalog(context: &Context) -> Result<Catalog, Error> {
     for definition in definitions(&context.client).await? {
         if definition.kind() == ObjectKind::MaterializedView {
             let columns = definition.columns.into_iter().map(|of| (of.name, of.r#type)).collect();
-            let view = StoredView { id: definition.id, columns, key: definition.key };
+            let key = (!definition.hidden_key).then_some(definition.key);
+            let view = StoredView { id: definition.id, columns, key };
             catalog.insert_view(&definition.name, view);
         } else if definition.kind() != ObjectKind::Query {
             catalog.insert(&definition.name, &definition.sql);

@@ -335,3 +335,63 @@ async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_i
     })
     .await;
 }
+
+#[tokio::test]
+async fn sql_follows_a_topic_that_grows_only_for_a_user_who_may_read_the_new_partition() {
+    use quorate::client::{Append, Lookup, Reason};
+
+    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
+    let root = cluster.client().with_timeout(crate::LIMIT);
+    for command in [
+        "role grant first read stream t",
+        "role grant first read,write sql own",
+        "role grant first read sql s",
+        "role grant grower admin stream --prefix t",
+        "user create ada --role first",
+    ] {
+        admin(&cluster, command).await;
+    }
+    let token = admin(&cluster, "token create ada --expires 1d").await;
+    let mut metadata = tonic::metadata::MetadataMap::new();
+    metadata.insert("authorization", format!("Bearer {}", token.trim()).parse().unwrap());
+    let ada = root.with_metadata(metadata);
+    let append = async |stream| {
+        root.events().append(Append::to(stream).event("E", "{}")).await.unwrap().last_position
+    };
+    // This is an ordinary stream, which the name `t` never selects.
+    append("t:7").await;
+    let position = append("t").await;
+    root.sql("CREATE SOURCE s (n INT) FROM STREAM 't'").await.unwrap();
+    for (client, name) in [(&root, "whole"), (&ada, "own")] {
+        client
+            .sql(format!("CREATE MATERIALIZED VIEW {name} AS SELECT stream FROM s"))
+            .await
+            .unwrap();
+        assert_eq!(
+            client.sql_get(Lookup::view(name).min_position(position)).await.unwrap().rows.len(),
+            1
+        );
+    }
+    let mut live = ada.sql("SELECT stream FROM s WHERE stream <> 't' EMIT CHANGES").await.unwrap();
+
+    let mut kafka = new_user(&cluster, "grower", "grower").await;
+    let grown =
+        kafka.call(super::limits::CREATE_PARTITIONS, json!([[["t", 2, null]], 30_000, 0])).await;
+    assert_eq!(grown[1][0][1], 0);
+    let position = append("t:1").await;
+    assert_eq!(
+        root.sql_get(Lookup::view("whole").min_position(position)).await.unwrap().rows.len(),
+        2
+    );
+    let own = eventually("the pause", async || {
+        ada.sql_get(Lookup::view("own")).await.ok().filter(|own| !own.notes.is_empty())
+    })
+    .await;
+    assert_eq!(own.rows.len(), 1);
+    let ended = tokio::time::timeout(crate::LIMIT, live.next_row()).await.unwrap();
+    assert_eq!(ended.unwrap_err().reason(), Some(Reason::PermissionDenied));
+    assert_eq!(
+        ada.sql("SELECT * FROM s").await.unwrap_err().reason(),
+        Some(Reason::PermissionDenied)
+    );
+}

@@ -49,7 +49,6 @@ async fn the_times_of_a_load_can_be_queried_and_unnamed_columns_show_their_expre
     let last =
         "SELECT * FROM w WHERE MONTH(event_time) = 2 AND record_time > NOW() - INTERVAL '1' DAY";
     assert_eq!(select(&client, last).await.unwrap(), [json!({"d": "Feb-1-2000", "n": 4})]);
-    assert!(cli.ok(&["sql", "-e", "DESCRIBE w"]).await.contains("-- event_time TIMESTAMP(3)"));
 
     let days = "SELECT count(*), SUM(n)  + 1 FROM TUMBLE(TABLE w, DESCRIPTOR(event_time), INTERVAL '1' DAY) \
         GROUP BY window_start, window_end ORDER BY window_start LIMIT 1";

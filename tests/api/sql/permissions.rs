@@ -8,7 +8,10 @@ use quorate::{
             CreateUserRequest, Grant, InitRequest, Kind, Mode, SetModeRequest, UpdateRoleRequest,
             auth_service_client::AuthServiceClient,
         },
-        sql::v1::{ListQueriesRequest, QueryState, QueryStatus},
+        sql::v1::{
+            ExecuteRequest, ListQueriesRequest, QueryState, QueryStatus, execute_response::Part,
+            sql_service_client::SqlServiceClient,
+        },
     },
     testing::Cluster,
 };
@@ -62,13 +65,18 @@ impl Tenants {
 
     /// A writer of `shop/` that also has the role `extra`.
     async fn user(&mut self) -> Client {
+        let token = self.user_token().await;
+        self.client(&token)
+    }
+
+    async fn user_token(&mut self) -> Token {
         let (token, roles) = (Token::generate(), vec!["shop/writer".into(), "extra".into()]);
         let user = self.ask(CreateUserRequest { name: "ada".into(), roles, ..Default::default() });
         self.auth.create_user(user).await.expect("a user");
         let secret = Some(token.secret());
         let new = self.ask(CreateTokenRequest { user: "ada".into(), secret, ..Default::default() });
         self.auth.create_token(new).await.expect("a token");
-        self.client(&token)
+        token
     }
 
     /// Gives `read` on a name to the role `extra`, or takes it away.
@@ -306,4 +314,89 @@ async fn queries_end_or_pause_at_a_revocation(tenants: &mut Tenants, admin: &Cli
     ada.sql("RESUME QUERY `shop/copy`").await.expect("allowed");
     query(ada, "shop/copy", |status| events(status) == 2).await;
     assert_eq!(copied().await, [json!({"n": 1}), json!({"n": 2})]);
+}
+
+const BANK: [&str; 2] = [
+    "CREATE SOURCE people (who STRING, n INT) FROM STREAM 'people'",
+    "CREATE MATERIALIZED VIEW debtors AS SELECT who FROM people GROUP BY who HAVING SUM(n) > 0",
+];
+
+#[tokio::test]
+async fn a_dependant_blocks_a_drop_only_while_its_user_has_the_grant() {
+    let mut tenants = Tenants::start().await;
+    let (admin, ada) = (tenants.client(&tenants.admin), tenants.user().await);
+    for sql in BANK {
+        rows(&admin, sql).await.unwrap();
+    }
+    tenants.set_read(Kind::Sql, "debtors", true).await;
+    for dependant in ["VIEW `shop/plain`", "MATERIALIZED VIEW `shop/copy`"] {
+        rows(&ada, &format!("CREATE {dependant} AS SELECT * FROM debtors")).await.unwrap();
+        let error = rows(&admin, "DROP MATERIALIZED VIEW debtors").await.unwrap_err();
+        assert_eq!(error.reason(), Some(Reason::DefinitionInUse), "{error}");
+    }
+    tenants.set_read(Kind::Sql, "debtors", false).await;
+    rows(&admin, "DROP MATERIALIZED VIEW debtors").await.unwrap();
+
+    // The dependants must not reach a new view with that name.
+    rows(&admin, BANK[1]).await.unwrap();
+    let error = rows(&ada, "RESUME MATERIALIZED VIEW `shop/copy`").await.unwrap_err();
+    assert!(error.message().contains("was dropped or replaced"), "{error}");
+    let error = rows(&ada, "SELECT * FROM `shop/plain`").await.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::PermissionDenied), "{error}");
+    rows(&ada, "DROP MATERIALIZED VIEW `shop/copy`").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_resume_token_shows_no_row_from_before_its_user_could_read() {
+    const LIVE: &str = "SELECT * FROM debtors EMIT CHANGES";
+    let mut tenants = Tenants::start().await;
+    let (admin, ada) = (tenants.client(&tenants.admin), tenants.user_token().await);
+    let service = SqlServiceClient::new(
+        Channel::from_shared(format!("http://{}", tenants.cluster.endpoint(1)))
+            .unwrap()
+            .connect_lazy(),
+    );
+    for sql in BANK {
+        rows(&admin, sql).await.unwrap();
+    }
+    // The rows until the query has caught up, and its last token.
+    let follow = async |user: &Token, token: Vec<u8>| -> Result<(String, Vec<u8>), tonic::Status> {
+        let request =
+            ExecuteRequest { sql: LIVE.into(), resume_token: token.into(), ..Default::default() };
+        let request = Request::from_parts(bearer(user), Default::default(), request);
+        let (mut result, mut seen) =
+            (service.clone().execute(request).await?.into_inner(), String::new());
+        loop {
+            let response =
+                timeout(LIMIT, result.message()).await.expect("in time")?.expect("it is live");
+            match response.part {
+                Some(Part::Rows(part)) => seen.extend(part.rows.into_iter().map(|row| row.json)),
+                Some(Part::Progress(progress)) if progress.caught_up => {
+                    return Ok((seen, response.resume_token.into()));
+                }
+                _ => {}
+            }
+        }
+    };
+    let (_, early) = follow(&tenants.admin, Vec::new()).await.unwrap();
+    for (who, n) in [(MARKER, 1), (MARKER, -1), ("bob", 1)] {
+        append(&admin, "people", json!({"who": who, "n": n})).await;
+    }
+    eventually("bob", async || {
+        follow(&tenants.admin, early.clone())
+            .await
+            .ok()
+            .filter(|(seen, _)| seen.contains("bob") && seen.contains(MARKER))
+    })
+    .await;
+
+    tenants.set_read(Kind::Sql, "debtors", true).await;
+    let (_, own) = follow(&ada, Vec::new()).await.unwrap();
+    assert_eq!(follow(&ada, own.clone()).await.unwrap().0, "");
+    // The cursor is at change 3.
+    let threes = (0..own.len()).filter(|&at| own[at] == 3);
+    let forged = threes.map(|at| [&own[..at], &[0], &own[at + 1..]].concat());
+    for token in forged.chain([early]) {
+        assert!(!follow(&ada, token).await.is_ok_and(|(seen, _)| seen.contains(MARKER)));
+    }
 }

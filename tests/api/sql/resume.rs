@@ -80,7 +80,9 @@ async fn a_query_continues_after_any_of_its_responses_with_exactly_the_rest() {
     let client = cluster.client();
     client.sql(SOURCE).await.unwrap();
     let event = |n: u32| json!({"n": n, "ts": if n.is_multiple_of(7) { 0 } else { n * 300 }, "text": "x".repeat(2_000)});
-    append(&client, "t", (0..200).map(event)).await;
+    for first in (0..200).step_by(20) {
+        append(&client, "t", (first..first + 20).map(event)).await;
+    }
     let wide = "SELECT n, REPEAT('x', 3000) FROM t";
     for select in [wide, WINDOWS, "SELECT SUM(n) FROM t GROUP BY MOD(n, 3)"] {
         let whole = Run::of(&client, live(select)).await.unwrap();

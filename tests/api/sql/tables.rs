@@ -28,7 +28,9 @@ async fn the_results_of_a_query_are_a_table_that_compaction_shrinks_and_a_source
         client.sql(sql).await.expect(sql);
     }
     let orders = [("ada", 10), ("bob", 1), ("eve", 4), ("ada", 5), ("eve", -4)];
-    append(&client, "orders", orders.map(|(who, n)| json!({"who": who, "n": n}))).await;
+    for (who, n) in orders {
+        append(&client, "orders", [json!({"who": who, "n": n})]).await;
+    }
     let expected = [json!({"n": 1}), json!({"n": 15}), json!({"n": null})];
     eventually("compaction", async || {
         // The log time must advance.

@@ -435,7 +435,13 @@ async fn readers_keep_the_old_view_until_its_replacement_has_caught_up() {
     let mut live = Live::start(&client).await;
     let replace = |sum| CREATE.replace("CREATE", "CREATE OR REPLACE").replace("SUM(n)", sum);
 
-    run(&client, &[&replace("SUM(8 / n)")]).await;
+    run(
+        &client,
+        &[&replace("MAX(k)")
+            .replace("GROUP BY k", "GROUP BY k, n")
+            .replace(" AS SELECT", " (PRIMARY KEY (k)) AS SELECT")],
+    )
+    .await;
     eventually("the replacement to fail", async || {
         let shown = select(&client, "SHOW MATERIALIZED VIEWS").await.ok()?;
         shown.iter().any(|view| view["state"] == "replacing, paused").then_some(())
@@ -469,19 +475,6 @@ async fn readers_keep_the_old_view_until_its_replacement_has_caught_up() {
 }
 
 #[tokio::test]
-async fn a_view_without_a_key_or_with_an_order_is_refused_with_the_remedy() {
-    let (_cluster, client) = start("").await;
-    for (query, remedy) in [
-        ("SELECT k, n FROM `shop/t`", "PRIMARY KEY"),
-        ("SELECT k, SUM(n) AS n FROM `shop/t` GROUP BY k ORDER BY 2", "ORDER BY"),
-    ] {
-        let error = refused(&client, &format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
-        assert_eq!(error.reason(), Some(Reason::InvalidSql), "{error}");
-        assert!(error.message().contains(remedy), "{error}");
-    }
-}
-
-#[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_gap() {
     let (_cluster, client) = start_with_auth().await;
@@ -509,8 +502,8 @@ async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_ga
     // The node's feed still has the deleted events, but they may have been erased.
     set_quota(1 << 30).await;
     noted(&client, "on-trimmed").await;
-    let replaced = client.sql(CREATE.replace("CREATE", "CREATE OR REPLACE")).await.unwrap();
-    assert!(replaced.notes().concat().contains("were removed; the new version"), "{replaced:?}");
+    let error = refused(&client, &CREATE.replace("CREATE", "CREATE OR REPLACE")).await;
+    assert!(error.message().contains("would lack their totals"), "{error}");
 }
 
 #[tokio::test]

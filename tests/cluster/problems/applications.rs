@@ -22,7 +22,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::case::{Case, FAILS_IF_STRICT, LEASE, Mended};
+use super::case::{Case, FAILS_IF_STRICT, LEASE, Mended, SUCCEEDS};
 use crate::eventually;
 
 const APPEND: &str = r#"echo '{"type":"Placed","data":{"n":1}}' | quorate events append orders"#;
@@ -140,6 +140,20 @@ pub(super) async fn a_query_is_paused() -> Mended {
     }
     case.appears(Code::QueryPaused, "shop/copy", FAILS_IF_STRICT).await;
     case.follow("").await;
+    case.goes().await
+}
+
+pub(super) async fn a_view_divides_by_zero() -> Mended {
+    let mut case = Case::start(1).await;
+    for statement in [
+        "CREATE SOURCE orders (n INT) FROM STREAM 'orders'",
+        "CREATE MATERIALIZED VIEW `shop/share` AS SELECT 100 / COUNT(*) AS n FROM orders",
+    ] {
+        case.client.sql(statement).await.expect(statement);
+    }
+    case.appears(Code::ViewExpressionFailing, "shop/share", SUCCEEDS).await;
+    case.follow("100 / COUNT(*)").await;
+    case.run(r#"echo '{"type": "E", "data": {}}' | quorate events append orders"#).await;
     case.goes().await
 }
 

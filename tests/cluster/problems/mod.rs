@@ -88,6 +88,7 @@ const ROWS: &[Row] = rows! {
     GroupMissedEvents => app::events_are_deleted_before_their_delivery;
     ServiceWithoutInstances => app::services_lose_their_instances;
     QueryPaused => app::a_query_is_paused;
+    ViewExpressionFailing => app::a_view_divides_by_zero;
     NamespaceNearQuota => app::a_namespace_has_many_keys;
     SagaStuck => app::compensations_fail;
     SagaDeleted => app::the_keys_of_sagas_are_deleted;

@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import time
 import unittest
 from collections import defaultdict
 from datetime import datetime
@@ -139,6 +140,39 @@ class Scripts(unittest.TestCase):
         trade(range(30, 40))
         agree(40)
         print(f"{20 * 39} rows; Flink wrote {len(self.results('sales-flink'))}")
+
+    def test_windows_over_six_partitions_give_the_same_rows_also_after_an_outage(self):
+        select = """SELECT window_start, COUNT(*) AS n FROM TUMBLE(TABLE sales, DESCRIPTOR(ts), INTERVAL '1' MINUTE)
+            GROUP BY window_start, window_end"""
+        self.nodes.create("sales", 6)
+        source = "CREATE SOURCE sales (ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND) FROM STREAM 'sales'"
+        self.nodes.run("sql", text=f"{source}; CREATE MATERIALIZED VIEW minutes AS {select}")
+        self.flink.run(self.nodes.run("sql", "--to-flink", text=f"INSERT INTO STREAM 'flink' {select}").stdout)
+        producer = Producer({"bootstrap.servers": self.nodes.servers, "enable.idempotence": True})
+
+        def produce(seconds):
+            for second in seconds:
+                producer.produce("sales", json.dumps({"ts": START + 1000 * second}), partition=second % 6)
+
+        def agree(minutes):
+            def ours():
+                lines = self.nodes.run("sql", text="SELECT * FROM minutes").stdout.splitlines()
+                return {("INSERT", *json.loads(line).items()) for line in lines}
+
+            self.assertEqual(producer.flush(TIMEOUT), 0)
+            eventually("Quorate's rows", lambda: len(ours()) == minutes)
+            eventually("Flink's rows", lambda: len(set(self.results("flink"))) >= minutes)
+            self.assertEqual(ours(), set(self.results("flink")))
+            self.assertEqual({count for _, _, count in ours()}, {("n", 60)})
+
+        produce(range(20_000))
+        agree(333)
+        for node in self.nodes.running():
+            node.kill()
+        produce(range(20_000, 22_000))
+        time.sleep(20)  # The outage. Afterwards, each partition gets its backlog at once.
+        self.nodes.heal()
+        agree(366)
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ mod meter;
 mod probing;
 pub mod scram;
 mod shares;
+pub mod signature;
 #[cfg(test)]
 mod tests;
 mod tls;

@@ -1962,6 +1962,8 @@ pub enum ProblemCode {
     ShardLoadFailing = 114,
     /// In the last hour, events were removed before a consumer group had settled them.
     GroupMissedEvents = 115,
+    /// An expression of a materialized view fails, and gives NULL.
+    ViewExpressionFailing = 116,
 }
 impl ProblemCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2020,6 +2022,7 @@ impl ProblemCode {
             Self::ShardUnserved => "PROBLEM_CODE_SHARD_UNSERVED",
             Self::ShardLoadFailing => "PROBLEM_CODE_SHARD_LOAD_FAILING",
             Self::GroupMissedEvents => "PROBLEM_CODE_GROUP_MISSED_EVENTS",
+            Self::ViewExpressionFailing => "PROBLEM_CODE_VIEW_EXPRESSION_FAILING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2077,6 +2080,7 @@ impl ProblemCode {
             "PROBLEM_CODE_SHARD_UNSERVED" => Some(Self::ShardUnserved),
             "PROBLEM_CODE_SHARD_LOAD_FAILING" => Some(Self::ShardLoadFailing),
             "PROBLEM_CODE_GROUP_MISSED_EVENTS" => Some(Self::GroupMissedEvents),
+            "PROBLEM_CODE_VIEW_EXPRESSION_FAILING" => Some(Self::ViewExpressionFailing),
             _ => None,
         }
     }

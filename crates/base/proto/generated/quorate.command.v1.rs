@@ -22,7 +22,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 235, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 264, 85, 86, 87, 88, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 226, 145, 146, 147, 148, 149, 150, 151, 217"
+        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 235, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 77, 80, 81, 82, 83, 84, 264, 85, 86, 87, 88, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 226, 145, 146, 147, 148, 149, 150, 151, 217"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -190,6 +190,9 @@ pub mod command {
         /// Creates several persistent queries, or replaces a source or view.
         #[prost(message, tag = "76")]
         CreateDefinitions(super::CreateDefinitions),
+        /// Stores the work of several owners on one node.
+        #[prost(message, tag = "77")]
+        CommitQueries(super::CommitQueries),
         /// Reserves an id for a new member.
         #[prost(message, tag = "80")]
         AddMember(super::super::super::cluster::v1::AddMemberRequest),
@@ -973,7 +976,7 @@ impl ::prost::Name for CatalogChanged {
     }
 }
 /// Offers a node for persistent queries, and divides them evenly among such nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignQueries {
     /// The node.
     #[prost(uint64, tag = "1")]
@@ -985,6 +988,9 @@ pub struct AssignQueries {
     /// Ends the offer with this session instead, because the node stops.
     #[prost(bool, tag = "3")]
     pub leaves: bool,
+    /// 32 random bytes, or none. The cluster keeps the first ones, as the key that signs resume tokens.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub token_key: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for AssignQueries {
     const NAME: &'static str = "AssignQueries";
@@ -1021,7 +1027,7 @@ pub struct CommitQuery {
     /// In the last part: whether the checkpoint replaces all earlier ones.
     #[prost(bool, tag = "7")]
     pub full: bool,
-    /// The next changes of a materialized view's rows, in order.
+    /// The next changes of a materialized view's rows, in order. One may stand for several steps.
     #[prost(message, repeated, tag = "8")]
     pub changes: ::prost::alloc::vec::Vec<ViewChange>,
     /// In the last part: how far it has read each materialized view of its input.
@@ -1031,6 +1037,16 @@ pub struct CommitQuery {
     /// copies the first rows of an input.
     #[prost(bool, tag = "10")]
     pub partial: bool,
+    /// In the last part: what the result lacks, apart from what the views of its input lack.
+    #[prost(message, optional, tag = "11")]
+    pub omissions: ::core::option::Option<super::super::sql::v1::Omissions>,
+    /// In the last part: the position at which `omissions.failed` last fell to 0.
+    #[prost(uint64, tag = "12")]
+    pub recovered_at: u64,
+    /// The next chunks of a materialized view's changelog, with the changes of each step. A view that is
+    /// filling has none.
+    #[prost(message, repeated, tag = "13")]
+    pub log: ::prost::alloc::vec::Vec<ViewChunk>,
 }
 impl ::prost::Name for CommitQuery {
     const NAME: &'static str = "CommitQuery";
@@ -1040,6 +1056,46 @@ impl ::prost::Name for CommitQuery {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.CommitQuery".into()
+    }
+}
+/// Consecutive changes of a materialized view. A node stores a chunk without reading its changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ViewChunk {
+    /// The changes, unless they are compressed.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<ViewChange>,
+    /// Otherwise a chunk with `changes`, as a block of LZ4 after its length in 4 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub compressed: ::prost::bytes::Bytes,
+    /// The number of compressed changes.
+    #[prost(uint32, tag = "3")]
+    pub compressed_count: u32,
+}
+impl ::prost::Name for ViewChunk {
+    const NAME: &'static str = "ViewChunk";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ViewChunk".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ViewChunk".into()
+    }
+}
+/// Commits that share a log entry. Each takes effect, or pauses its query, by itself.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitQueries {
+    /// At most 100, with 10,000 changes and events together. Each has `progress`.
+    #[prost(message, repeated, tag = "1")]
+    pub commits: ::prost::alloc::vec::Vec<CommitQuery>,
+}
+impl ::prost::Name for CommitQueries {
+    const NAME: &'static str = "CommitQueries";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CommitQueries".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CommitQueries".into()
     }
 }
 /// A change of one row of a materialized view.
@@ -1054,7 +1110,7 @@ pub struct ViewChange {
     /// The new row as JSON; empty if it is deleted.
     #[prost(bytes = "bytes", tag = "3")]
     pub after: ::prost::bytes::Bytes,
-    /// The position of the last event that the view had read.
+    /// The first position of the atomic write that caused it. If time did, the position that the view had reached.
     #[prost(uint64, tag = "4")]
     pub position: u64,
 }

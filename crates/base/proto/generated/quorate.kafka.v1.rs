@@ -22,6 +22,9 @@ pub struct Topic {
     /// Whether it began with one partition and has several now, so that partition 0 is the stream `NAME`.
     #[prost(bool, tag = "7")]
     pub grown: bool,
+    /// For each partition, the last position of the log when it was created. A missing one is 0.
+    #[prost(uint64, repeated, tag = "11")]
+    pub created_after: ::prost::alloc::vec::Vec<u64>,
 }
 impl ::prost::Name for Topic {
     const NAME: &'static str = "Topic";

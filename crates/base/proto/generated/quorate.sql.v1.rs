@@ -169,6 +169,9 @@ pub struct GetRowsResponse {
     /// What the reader should know, such as why the view is paused.
     #[prost(string, repeated, tag = "6")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the rows lack. `notes` has the same as text.
+    #[prost(message, optional, tag = "7")]
+    pub omissions: ::core::option::Option<Omissions>,
 }
 impl ::prost::Name for GetRowsResponse {
     const NAME: &'static str = "GetRowsResponse";
@@ -178,6 +181,42 @@ impl ::prost::Name for GetRowsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.sql.v1.GetRowsResponse".into()
+    }
+}
+/// What the result of a stored query lacks, also through the materialized views that it reads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Omissions {
+    /// The number of events that were skipped.
+    #[prost(uint64, tag = "1")]
+    pub skipped: u64,
+    /// The positions of the latest 10 of them, ascending.
+    #[prost(uint64, repeated, tag = "2")]
+    pub skipped_positions: ::prost::alloc::vec::Vec<u64>,
+    /// The number of events that were dropped as late.
+    #[prost(uint64, tag = "3")]
+    pub late: u64,
+    /// How often an expression has failed, and given NULL, on the rows that are still in the input.
+    #[prost(uint64, tag = "4")]
+    pub failed: u64,
+    /// Whether rows wait for the watermark, such as those of a window that has not ended.
+    #[prost(bool, tag = "5")]
+    pub open_windows: bool,
+    /// With `open_windows`: the stream of the partition that holds the watermark furthest back, if one
+    /// is behind the others and the caller may read it.
+    #[prost(string, tag = "6")]
+    pub slowest_partition: ::prost::alloc::string::String,
+    /// With 'on-trimmed' = 'skip': the last position that was removed before it was read; otherwise 0.
+    #[prost(uint64, tag = "7")]
+    pub trimmed_position: u64,
+}
+impl ::prost::Name for Omissions {
+    const NAME: &'static str = "Omissions";
+    const PACKAGE: &'static str = "quorate.sql.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.sql.v1.Omissions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.sql.v1.Omissions".into()
     }
 }
 /// Temporary sources and views. The cluster does not keep them: the caller sends them with each statement.
@@ -369,10 +408,10 @@ pub struct Progress {
     /// The number of events that the query has read.
     #[prost(uint64, tag = "3")]
     pub events: u64,
-    /// How many of them were late.
+    /// How many of them were late. A SELECT adds those of the materialized views that it reads.
     #[prost(uint64, tag = "4")]
     pub late: u64,
-    /// How many of them were skipped.
+    /// How many of them were skipped, in the same way.
     #[prost(uint64, tag = "5")]
     pub skipped: u64,
     /// The number of changes of the result.
@@ -434,6 +473,9 @@ pub struct Definition {
     /// For a materialized view: the columns of its key, in order. With none, it has at most one row.
     #[prost(string, repeated, tag = "10")]
     pub key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a materialized view: whether no columns identify a row. `key` is then empty, with any number of rows.
+    #[prost(bool, tag = "11")]
+    pub hidden_key: bool,
 }
 impl ::prost::Name for Definition {
     const NAME: &'static str = "Definition";
@@ -602,6 +644,9 @@ pub struct QueryStatus {
     /// Set for a materialized view, which has no `stream`.
     #[prost(message, optional, tag = "11")]
     pub view: ::core::option::Option<ViewStatus>,
+    /// What its result lacks.
+    #[prost(message, optional, tag = "12")]
+    pub omissions: ::core::option::Option<Omissions>,
 }
 impl ::prost::Name for QueryStatus {
     const NAME: &'static str = "QueryStatus";

@@ -62,6 +62,7 @@ const TABLE: &[(ProblemCode, &str, Severity, &str)] = &[
     (ProblemCode::ShardUnserved, "shard_unserved", Severity::Critical, "shard_set"),
     (ProblemCode::ShardLoadFailing, "shard_load_failing", Severity::Warning, "shard_member"),
     (ProblemCode::GroupMissedEvents, "group_missed_events", Severity::Warning, "group"),
+    (ProblemCode::ViewExpressionFailing, "view_expression_failing", Severity::Notice, "query"),
 ];
 
 impl ProblemCode {

@@ -72,6 +72,7 @@ fn commit(view: &View, query: &Assignment, rng: &mut Rng) -> Result<Op, Error> {
         let after = if deletes { String::new() } else { format!("[{value:?}]") }.into();
         part.changes.push(ViewChange { key: key.into(), before, after, position });
     }
+    part.log = quorate_state_machine::testing::changelog(&part.changes);
     if chance(rng, 60) {
         part.progress =
             Some(Progress { position, caught_up: chance(rng, 50), ..Default::default() });

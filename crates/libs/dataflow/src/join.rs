@@ -94,6 +94,10 @@ impl<K: Data + Ord, L: Data, R: Data> Operator for AsOfJoin<K, L, R> {
         Ok(())
     }
 
+    fn awaits_watermark(&self) -> bool {
+        self.waiting.range(..).any(|(_, (_, row))| matches!(row, Side::Left(_)))
+    }
+
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {
         let now = self.watermark.max(time);
         self.watermark = now;

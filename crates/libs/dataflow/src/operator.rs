@@ -142,6 +142,11 @@ pub trait Operator {
         Some(time)
     }
 
+    /// Whether it holds results back until the watermark advances, such as those of an open window.
+    fn awaits_watermark(&self) -> bool {
+        false
+    }
+
     /// Does all work that is due at this watermark, and returns the watermark of the output.
     fn advance(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Time {
         loop {

@@ -127,6 +127,10 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
         Ok(())
     }
 
+    fn awaits_watermark(&self) -> bool {
+        self.sessions.range(..).any(|(_, (_, emitted, _))| !emitted)
+    }
+
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {
         let time = if time == END { END } else { time.saturating_sub(self.lag) };
         self.watermark = self.watermark.max(time);

@@ -314,6 +314,10 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for WindowAggregate<K, V, A> {
         Ok(())
     }
 
+    fn awaits_watermark(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {
         self.watermark = self.watermark.max(time);
         // A key's windows close in order, so the one that expires has no open predecessor.

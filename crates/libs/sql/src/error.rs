@@ -32,6 +32,11 @@ pub struct SqlError {
 pub enum SqlErrorKind {
     /// The input has no column of that name.
     UnknownColumn,
+    /// The input has no column of that name, which is that of an event's own field.
+    UnknownMetadata {
+        /// Identifies the field.
+        index: u8,
+    },
     /// An operator needs a time attribute, and was given none.
     NeedsTimeAttribute,
     /// No source or view has the name, and the message proposes a similar one.

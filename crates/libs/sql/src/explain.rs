@@ -1,6 +1,7 @@
 //! A plan as text, for EXPLAIN.
 
-use crate::plan::{Frame, Pattern, Plan, Query, Skip, SortKey, Step, Timing, Window};
+use crate::plan::{Frame, Pattern, Plan, Skip, SortKey, Step, Timing, Window};
+use crate::query::Query;
 use crate::rewrite::roles::UNLIMITED;
 use crate::source::Source;
 use crate::value::Column;
@@ -26,6 +27,8 @@ impl Query {
             let names: Vec<_> = key.iter().map(|n| self.columns[*n].name.as_str()).collect();
             let proof = if self.key_is_declared { " declared" } else { "" };
             text += &format!(" key=[{}]{proof}", names.join(", "));
+        } else if self.is_materialized {
+            text += " key=hidden";
         }
         let views = self.views();
         let mut shown = Vec::new();
@@ -106,7 +109,9 @@ fn line(plan: &Plan) -> String {
     match &plan.step {
         Step::Scan { source, used } => scan(source, input, used),
         Step::Upsert { key, .. } => format!("Upsert{}", names("key=", key)),
-        Step::View(view) => format!("View {}", view.name) + &names("key=", &view.key),
+        Step::View(view) => {
+            format!("View {}", view.name) + &names("key=", view.key.as_deref().unwrap_or_default())
+        }
         Step::Values(rows) => format!("Values rows={}", rows.len()),
         Step::Filter(condition) => format!("Filter [{}]", condition.label(input)),
         Step::Project(exprs) => {

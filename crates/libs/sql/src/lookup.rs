@@ -6,7 +6,8 @@ use crate::Argument;
 use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
 use crate::engine::encode_values;
 use crate::expr::{Expr, ExprKind, stored_type};
-use crate::plan::{Plan, Query, Step, View};
+use crate::plan::{Plan, Step, View};
+use crate::query::Query;
 use crate::value::{Column, Type, Value};
 
 /// A further column of a key is not used if that would give more ranges.
@@ -22,8 +23,8 @@ pub struct StoredView {
     pub id: u64,
     /// The name of each column, and its type as [`Type::to_sql`] writes it.
     pub columns: Vec<(String, String)>,
-    /// The names of the key's columns, in order.
-    pub key: Vec<String>,
+    /// The names of the key's columns, in order; `None` if the key is hidden.
+    pub key: Option<Vec<String>>,
 }
 
 /// Why values are not the start of a materialized view's key.
@@ -38,6 +39,9 @@ pub enum KeyError {
         /// The key's columns, separated by commas.
         key: String,
     },
+    /// There are values, but the key is hidden.
+    #[error("the view has no key; read it with SELECT, or replace it by one with a PRIMARY KEY")]
+    NoKey,
     /// A value does not fit its column.
     #[error("the key's column `{column}`: {reason}")]
     WrongValue {
@@ -63,12 +67,15 @@ impl StoredView {
     /// # Errors
     /// If there are too many values, or one does not fit its column.
     pub fn key_prefix(&self, values: &[Argument]) -> Result<Vec<u8>, KeyError> {
-        if values.len() > self.key.len() {
+        let Some(key) = &self.key else {
+            return if values.is_empty() { Ok(Vec::new()) } else { Err(KeyError::NoKey) };
+        };
+        if values.len() > key.len() {
             let given = values.len();
-            let key = self.key.join(", ");
+            let key = key.join(", ");
             return Err(KeyError::TooManyValues { given, key });
         }
-        let values = values.iter().zip(&self.key).map(|(value, name)| {
+        let values = values.iter().zip(key).map(|(value, name)| {
             let at = self.position(name).map_err(KeyError::InvalidView)?;
             let ty = stored_type(&self.columns[at].1).map_err(KeyError::InvalidView)?;
             value
@@ -85,7 +92,8 @@ impl StoredView {
 
     /// The operator that reads it. A query that ends gets its rows at one moment, so none is retracted.
     pub(crate) fn plan(&self, name: &str, ends: bool) -> Result<Plan, String> {
-        let key = self.key.iter().map(|name| self.position(name)).collect::<Result<_, _>>()?;
+        let positions = |key: &Vec<String>| key.iter().map(|name| self.position(name)).collect();
+        let key = self.key.as_ref().map(positions).transpose()?;
         let step = Step::View(View { id: self.id, name: name.into(), key }.into());
         Ok(Plan { updating: !ends, ..Plan::leaf(step, self.typed()?) })
     }
@@ -133,7 +141,7 @@ impl Query {
 /// The keys of the rows that can meet a condition: single values of the first columns, then any range.
 fn needed(view: &View, columns: &[Column], condition: Option<&Expr>) -> Ranges {
     let mut ranges = vec![starting_with(Vec::new())];
-    for &column in &view.key {
+    for &column in view.key.iter().flatten() {
         let own = condition.and_then(|condition| allowed(condition, column, &columns[column].ty));
         let fits = |own: &Ranges| ranges.len() == 1 || ranges.len() * own.len() <= MAX_RANGES;
         let Some(own) = own.filter(fits) else { break };

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use crate::value::{Column, Type};
 
-/// What a METADATA column can read.
-pub(crate) const METADATA: [(&str, Origin); 11] = [
+/// What a METADATA column can read. A query can also name each without a declaration, unless a column
+/// has that name; `*` omits those.
+pub(crate) const METADATA: [(&str, Origin); 13] = [
     ("stream", Origin::Stream),
     ("version", Origin::Version),
     ("position", Origin::Position),
@@ -17,16 +18,25 @@ pub(crate) const METADATA: [(&str, Origin); 11] = [
     ("key_hex", Origin::Key(Binary::Hex)),
     ("headers", Origin::Headers(Binary::Utf8)),
     ("headers_hex", Origin::Headers(Binary::Hex)),
+    ("data", Origin::Raw(Binary::Utf8)),
+    ("data_hex", Origin::Raw(Binary::Hex)),
 ];
 
-/// What a query can read of a stream without a source, unless a field has that name. `*` omits it.
-pub(crate) const IMPLICIT: [(&str, Origin); 2] =
-    [("event_time", Origin::Time), ("record_time", Origin::RecordTime)];
+/// A partition of one of Kafka's topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Partition {
+    /// The topic's name.
+    pub topic: String,
+    /// The stream with the partition's events.
+    pub stream: String,
+    /// The last position of the log when it became a partition.
+    pub created_after: u64,
+}
 
 /// Selects events by stream and type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
-    /// The name of a stream, or the beginning of several.
+    /// The name of a stream or topic, or the beginning of several.
     pub stream: String,
     /// Whether `stream` is a prefix.
     pub prefix: bool,
@@ -35,11 +45,19 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Whether an event of this stream and type is selected.
-    pub fn matches(&self, stream: &str, event_type: &str) -> bool {
-        let named =
-            if self.prefix { stream.starts_with(&self.stream) } else { stream == self.stream };
-        named && (self.types.is_empty() || self.types.iter().any(|name| name == event_type))
+    /// Whether an event of this stream and type is selected. `topic` is set if the stream is a partition.
+    pub fn matches(&self, stream: &str, topic: Option<&str>, event_type: &str) -> bool {
+        self.has_stream(stream, topic)
+            && (self.types.is_empty() || self.types.iter().any(|name| name == event_type))
+    }
+
+    /// Like [`Selection::matches`], for any type.
+    pub fn has_stream(&self, stream: &str, topic: Option<&str>) -> bool {
+        if self.prefix {
+            stream.starts_with(&self.stream)
+        } else {
+            stream == self.stream || topic == Some(&self.stream)
+        }
     }
 }
 
@@ -58,6 +76,8 @@ pub(crate) enum Origin {
     Tags,
     Key(Binary),
     Headers(Binary),
+    /// The whole data.
+    Raw(Binary),
 }
 
 impl Origin {
@@ -71,13 +91,19 @@ impl Origin {
                 let text = |name: &str| Column { name: name.into(), ty: Type::String };
                 Type::Array(Arc::new(Type::Row(["name", "value"].map(text).into())))
             }
-            Self::Data | Self::Stream | Self::Type | Self::Key(_) => Type::String,
+            Self::Data | Self::Stream | Self::Type | Self::Key(_) | Self::Raw(_) => Type::String,
         }
     }
 
     /// Whether an event's metadata may not fit the column.
     pub(crate) const fn may_fail(self) -> bool {
-        matches!(self, Self::Time | Self::Key(Binary::Utf8) | Self::Headers(Binary::Utf8))
+        matches!(
+            self,
+            Self::Time
+                | Self::Key(Binary::Utf8)
+                | Self::Headers(Binary::Utf8)
+                | Self::Raw(Binary::Utf8)
+        )
     }
 }
 
@@ -94,6 +120,14 @@ pub(crate) struct Field {
     pub(crate) column: Column,
     pub(crate) origin: Origin,
     pub(crate) not_null: bool,
+    /// Whether it is metadata that the source does not declare. It is checked only if it is read.
+    pub(crate) is_implicit: bool,
+}
+
+impl Field {
+    pub(crate) const fn new(column: Column, origin: Origin) -> Self {
+        Self { column, origin, not_null: false, is_implicit: false }
+    }
 }
 
 /// What an event means for the rows of a source.

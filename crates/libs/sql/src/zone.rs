@@ -139,7 +139,6 @@ impl Zones {
     }
 }
 
-/// The last part of a checkpoint. It is absent until a zone is used.
 impl Part for Zones {
     /// The parsed rules take up to twice the bytes of the stored ones.
     fn bytes(&self) -> usize {
@@ -151,13 +150,11 @@ impl Part for Zones {
     }
 
     fn save(&mut self, full: bool, out: &mut Vec<u8>) {
-        if !self.pinned.get_mut().is_empty() {
-            self.pinned.get_mut().save(full, out);
-        }
+        self.pinned.get_mut().save(full, out);
     }
 
     fn load(&mut self, input: &mut &[u8]) -> Result<(), CheckpointError> {
-        if input.is_empty() { Ok(()) } else { self.pinned.get_mut().load(input) }
+        self.pinned.get_mut().load(input)
     }
 }
 

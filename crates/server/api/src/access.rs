@@ -395,14 +395,9 @@ impl Api {
         }
     }
 
-    /// As [`Api::scope`], for a stream that ends when its caller loses its credential or one of these
-    /// accesses.
-    pub(crate) fn guarded_scope(
-        &self,
-        call: Call,
-        wanted: Vec<RequiredAccess<'static>>,
-    ) -> StreamScope {
-        let guard = Arc::new(self.guard(&call, None, wanted));
+    /// As [`Api::scope`], for a stream that ends when its caller loses its credential.
+    pub(crate) fn guarded_scope(&self, call: Call) -> StreamScope {
+        let guard = Arc::new(self.guard(&call, None, Vec::<RequiredAccess<'_>>::new()));
         StreamScope { guard: Some(guard), ..self.scope(call) }
     }
 }

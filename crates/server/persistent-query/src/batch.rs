@@ -4,19 +4,19 @@
 //! A query first copies a view's rows in pages, as RisingWave's backfill does, and follows the changelog
 //! for the keys that it has copied. Its result is *partial* until its events have reached the position of
 //! those rows. From then on it never passes the view that is furthest behind.
+//!
+//! A *step* is all input from one atomic write: its events, and the changes that it has caused in the views.
+//! The write's first position names the step. A view that includes that position includes the whole write.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::convert::millis;
-use quorate_proto::{
-    command::v1::{ViewChange, ViewCursor},
-    event::v1::RecordedEvent,
-};
+use crate::{convert::record_time, partitions::Partitions};
+use quorate_proto::command::v1::{ViewChange, ViewCursor};
 use quorate_sql::ViewInput;
-use quorate_state_machine::{View, ViewState};
+use quorate_state_machine::{StoredEvent, View, ViewState};
 use quorate_store::StoreError;
 
 /// What the search for a range of keys counts against the size of a batch, in bytes.
@@ -25,14 +25,17 @@ const RANGE_BYTES: usize = 256;
 /// The next input of a query.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// The events that the query selects, in the order of the log; may be empty.
-    pub events: VecDeque<RecordedEvent>,
+    /// The events that the query selects, in the order of the log; may be empty. It has all those of
+    /// an atomic write, or none.
+    pub events: VecDeque<StoredEvent>,
+    /// The partitions that the query reads.
+    pub partitions: Partitions,
     /// The changes of the views that the query reads, by position.
     pub changes: VecDeque<ViewUpdate>,
     /// No other event up to this position is selected.
     pub position: u64,
-    /// Whether the changes at `position` continue in the next batch.
-    pub is_split: bool,
+    /// The last step, if its changes may continue in the next batch. They have `position` there.
+    pub split: Option<u64>,
     /// No later event has an earlier record time; in milliseconds since 1970.
     pub log_time: Option<i64>,
     /// If log time was ever repaired: the time of day of a state that has all of this batch, in
@@ -86,7 +89,7 @@ impl ViewUpdate {
 #[derive(Debug)]
 pub enum Item {
     /// An event of a source.
-    Event(RecordedEvent),
+    Event(StoredEvent),
     /// A change of a view.
     Change(ViewUpdate),
 }
@@ -98,23 +101,35 @@ impl Batch {
         self.events.is_empty() && self.changes.is_empty()
     }
 
-    /// The position of the next item.
+    /// The step of the next item.
     #[must_use]
-    pub fn next_position(&self) -> Option<u64> {
-        let event = self.events.front().map(|event| event.position);
+    pub fn next_step(&self) -> Option<u64> {
+        let event = self.events.front().map(StoredEvent::write_position);
         event.into_iter().chain(self.changes.front().map(|next| next.change.position)).min()
+    }
+
+    /// Whether this batch or the next may have a further item of a step.
+    #[must_use]
+    pub fn continues(&self, step: u64) -> bool {
+        self.next_step().or(self.split) == Some(step)
+    }
+
+    /// The record time of the next event, in milliseconds since 1970.
+    #[must_use]
+    pub fn next_record_time(&self) -> Option<i64> {
+        self.events.front().map(record_time)
     }
 
     /// Takes the next item. An event precedes the changes that it has caused.
     pub fn pop(&mut self) -> Option<Item> {
-        if self.events.front().map(|event| event.position) == self.next_position() {
+        if self.events.front().map(StoredEvent::write_position) == self.next_step() {
             self.events.pop_front().map(Item::Event)
         } else {
             self.changes.pop_front().map(Item::Change)
         }
     }
 
-    /// The reader that continues with the items that are left, if the next one begins a position.
+    /// The reader that continues with the items that are left, if the next one begins a step.
     pub(crate) fn rest_of_views(&self) -> ViewReader {
         let mut reader = self.views.clone();
         for cursor in &mut reader.cursors {
@@ -224,7 +239,9 @@ impl ViewReader {
         if self.is_empty() {
             return Ok(batch);
         }
-        let nothing = Batch { position: after, views: self.clone(), ..Batch::default() };
+        let partitions = batch.partitions.clone();
+        let nothing =
+            Batch { position: after, partitions, views: self.clone(), ..Batch::default() };
         let states = match self.states(view)? {
             Ok(states) => states,
             Err(gap) => return Ok(Batch { gap: Some(gap), ..nothing }),
@@ -260,7 +277,7 @@ impl ViewReader {
         if let Some(position) = unread_from {
             through = position;
             batch.more = true;
-            batch.is_split = !is_ahead;
+            batch.split = (!is_ahead).then_some(position);
         }
         // Takes the changes up to that end. Keys that are yet to be copied need none.
         for ((cursor, input), page) in next.cursors.iter_mut().zip(&*self.inputs).zip(changes) {
@@ -277,9 +294,10 @@ impl ViewReader {
         if self.is_copying() && unread_from.is_none() {
             next.copy_rows(view, &states, after, &mut batch, bytes_max)?;
         }
-        let kept = batch.events.partition_point(|event| event.position <= through);
-        let waiting = batch.events.get(kept).map(|event| event.record_time.map_or(0, millis));
+        let kept = batch.events.partition_point(|event| event.write_position() <= through);
+        let waiting = batch.events.get(kept).map(record_time);
         batch.events.truncate(kept);
+        through = through.max(batch.events.back().map_or(0, |last| last.position));
         // Log time must not pass a view that is behind.
         let behind = states.iter().filter(|state| state.position < head);
         let held_at = behind.map(|state| state.log_time_ms.cast_signed()).min().or(Some(i64::MAX));

@@ -4,11 +4,11 @@ use prost_types::Timestamp;
 
 use quorate_proto::{
     command::v1::{Reason, Refusal},
-    event::v1::RecordedEvent,
     refusal,
     sql::v1 as pb,
 };
 use quorate_sql::{Argument, Column, Engine, Event, SqlError};
+use quorate_state_machine::StoredEvent;
 
 /// The milliseconds since 1970 that a timestamp can have: the years 1 to 9999.
 const MILLIS: core::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_799_999;
@@ -73,32 +73,39 @@ pub(crate) fn timestamp(millis: i64) -> Option<Timestamp> {
     })
 }
 
-/// The headers of an event, for [`event`].
-#[must_use]
-pub fn headers(event: &RecordedEvent) -> Vec<(&str, Option<&[u8]>)> {
-    event.headers.iter().map(|header| (&*header.name, header.value.as_deref())).collect()
+/// When an event was recorded, in milliseconds since 1970.
+pub(crate) fn record_time(event: &StoredEvent) -> i64 {
+    event.record_time().as_millis().cast_signed()
 }
 
-/// An event as the engine takes it.
-#[must_use]
-pub fn event<'a>(
-    event: &'a RecordedEvent,
-    headers: &'a [(&'a str, Option<&'a [u8]>)],
-) -> Event<'a> {
-    Event {
-        stream: &event.stream,
+/// Calls `read` with an event as the engine takes it. `topic` is set if its stream is a partition.
+pub fn with_event<T>(
+    event: &StoredEvent,
+    topic: Option<&str>,
+    read: impl FnOnce(&Event<'_>) -> T,
+) -> T {
+    // An append has checked that these are text.
+    let text = |bytes| str::from_utf8(bytes).unwrap_or_default();
+    let tags = Vec::from_iter(event.tags().map(|tag| text(tag).to_owned()));
+    let headers = Vec::from_iter(event.headers().map(|(name, value)| (text(name), value)));
+    let key = event.key();
+    let data = event.data();
+    let is_redacted = data.is_none() && event.is_redacted();
+    read(&Event {
+        stream: event.stream(),
+        topic,
         version: event.version,
         position: event.position,
-        event_type: &event.r#type,
-        tags: &event.tags,
-        record_time: event.record_time.map_or(0, millis),
-        event_time: event.event_time.map(millis),
-        key: event.key.as_deref(),
-        headers,
-        data: event.data(),
-        is_tombstone: event.key.is_some() && event.data.is_none() && !event.redacted,
-        is_redacted: event.redacted,
-    }
+        event_type: event.kind(),
+        tags: &tags,
+        record_time: record_time(event),
+        event_time: event.has_event_time().then(|| event.time_ms()),
+        key,
+        headers: &headers,
+        data: data.unwrap_or_default(),
+        is_tombstone: key.is_some() && data.is_none() && !is_redacted,
+        is_redacted,
+    })
 }
 
 /// The progress of an engine that has processed all events up to `position`.

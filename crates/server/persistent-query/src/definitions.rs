@@ -106,11 +106,6 @@ impl Definitions {
         Ok(name)
     }
 
-    /// As [`Catalog::offer_times`].
-    pub fn offer_times(&mut self, sources: &[String]) -> bool {
-        self.catalog.offer_times(sources)
-    }
-
     /// The local definitions, with only their names, kinds and statements.
     #[must_use]
     pub fn locals(&self) -> &[Definition] {
@@ -312,6 +307,7 @@ impl Definitions {
         if object == Object::MaterializedView {
             let all = query.columns();
             let key = query.key().unwrap_or_default();
+            new.hidden_key = query.key().is_none();
             new.key = key.iter().map(|&at| all[at].name.clone()).collect();
             new.columns.iter_mut().zip(all).for_each(|(new, of)| new.r#type = of.ty.to_sql());
         }
@@ -409,7 +405,8 @@ fn add_to_catalog(catalog: &mut Catalog, definition: &Definition) {
 #[must_use]
 pub fn stored_view(definition: &Definition) -> StoredView {
     let columns = definition.columns.iter().map(|of| (of.name.clone(), of.r#type.clone()));
-    StoredView { id: definition.id, columns: columns.collect(), key: definition.key.clone() }
+    let key = (!definition.hidden_key).then(|| definition.key.clone());
+    StoredView { id: definition.id, columns: columns.collect(), key }
 }
 
 /// An error that concerns the whole statement.

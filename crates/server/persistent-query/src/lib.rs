@@ -8,20 +8,24 @@
 mod batch;
 mod convert;
 mod definitions;
-mod keyed;
+mod events;
 mod options;
 mod outbox;
 mod owner;
+mod partitions;
 mod run;
 mod since;
 #[cfg(test)]
 mod tests;
+mod view_changes;
 #[cfg(test)]
 mod view_tests;
 
 pub use batch::{Batch, Item, ViewReader, ViewUpdate};
-pub use convert::{argument, columns, event, headers, invalid_sql, progress};
+pub use convert::{argument, columns, invalid_sql, progress, with_event};
 pub use definitions::{Definitions, at_start, kind, message, stored_view};
+pub use events::EventReader;
 pub use outbox::EntrySize;
 pub use owner::{Owner, OwnerStep};
+pub use partitions::Partitions;
 pub use since::start_after;

@@ -5,22 +5,29 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::view_changes::ViewChanges;
 use quorate_proto::{
     command::v1::{CommitQuery, ViewChange},
     event::v1::{Event, RecordedEvent},
 };
-use quorate_sql::{Change, ChangeKind, Column, Row, Value, write_row};
-use quorate_state_machine::{DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX};
-
-use crate::keyed::KeyedChange;
+use quorate_sql::{Change, ChangeKind, Column, KeyedChange, Row, Value, write_row};
+use quorate_state_machine::{DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, VIEW_KEY_BYTES_MAX};
 
 /// How much of a commit one log entry holds. A single event may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySize {
     /// Bytes of checkpoint and events; from 1 byte to 2 MiB.
     pub bytes: usize,
-    /// Events, or changes of a view; from 1 to 1,000.
+    /// Events; from 1 to 1,000.
     pub events: usize,
+}
+
+impl EntrySize {
+    /// The changed rows of views. Each costs less to apply than an event.
+    #[must_use]
+    pub const fn rows(self) -> usize {
+        self.events * 5 / 2
+    }
 }
 
 /// Applying such an entry delays other writes by a few milliseconds.
@@ -37,13 +44,14 @@ pub(crate) struct Outbox {
     /// The size of the checkpoint's allocation, which its parts share.
     state_bytes: usize,
     events: VecDeque<Event>,
-    changes: VecDeque<ViewChange>,
-    /// The size of the events and of the changes.
+    pub(crate) changes: ViewChanges,
     event_bytes: usize,
 }
 
 impl Outbox {
+    /// Completes a commit with its checkpoint.
     pub(crate) fn set_state(&mut self, checkpoint: Vec<u8>) {
+        self.changes.seal();
         self.state_bytes = checkpoint.len();
         self.state = checkpoint.into_boxed_slice().into();
     }
@@ -105,7 +113,8 @@ impl Outbox {
         self.add(Event {
             stream: stream.to_owned(),
             r#type: event.r#type,
-            data: event.data,
+            // The copy of a redacted event must not be a tombstone.
+            data: if event.redacted { Some(Bytes::new()) } else { event.data },
             metadata: event.metadata,
             content_type: event.content_type,
             key: event.key,
@@ -113,12 +122,6 @@ impl Outbox {
             event_time: event.event_time.or(event.record_time),
             ..Event::default()
         });
-    }
-
-    /// Adds a change of a materialized view.
-    pub(crate) fn add_change(&mut self, change: ViewChange) {
-        self.event_bytes += change.encoded_len();
-        self.changes.push_back(change);
     }
 
     fn add(&mut self, event: Event) {
@@ -134,14 +137,15 @@ impl Outbox {
         self.state_bytes
             + self.event_bytes
             + self.events.len() * size_of::<Event>()
-            + self.changes.len() * size_of::<ViewChange>()
+            + self.changes.memory_bytes()
     }
 
     /// Whether the outbox fills half an entry, together with a checkpoint of this size. The other
-    /// half is for the effects of the last event, so that a commit rarely needs a second entry.
+    /// half is for the effects of the last step, so that a commit rarely needs a second entry.
     pub(crate) fn is_half_full(&self, size: EntrySize, checkpoint_bytes: usize) -> bool {
-        2 * (self.events.len() + self.changes.len()) >= size.events
-            || 2 * (self.event_bytes + checkpoint_bytes) >= size.bytes
+        2 * self.events.len() >= size.events
+            || 2 * self.changes.rows() >= size.rows()
+            || 2 * (self.event_bytes + self.changes.bytes() + checkpoint_bytes) >= size.bytes
     }
 
     /// Removes as much as fits into one entry.
@@ -156,21 +160,36 @@ impl Outbox {
             bytes += event.encoded_len();
             events.push(event);
         }
-        let mut changes = Vec::new();
-        while bytes < size.bytes
-            && changes.len() < size.events
-            && let Some(change) = self.changes.pop_front()
-        {
-            bytes += change.encoded_len();
-            changes.push(change);
-        }
         self.event_bytes -= bytes - state.len();
+        let (changes, log) = self.changes.take(size.rows(), size.bytes.saturating_sub(bytes));
         if self.is_empty() {
             // Releases the memory of a large commit.
             *self = Self::default();
         }
-        CommitQuery { state, events, changes, ..CommitQuery::default() }
+        CommitQuery { state, events, changes, log, ..CommitQuery::default() }
     }
+}
+
+/// The change of a materialized view by the step at `position`. Fails if no view can hold it.
+pub(crate) fn view_change(
+    columns: &[Column],
+    change: KeyedChange,
+    position: u64,
+) -> Result<ViewChange, String> {
+    let KeyedChange { key, before, after } = change;
+    if key.len() > VIEW_KEY_BYTES_MAX {
+        return Err(format!("a key has more than the {VIEW_KEY_BYTES_MAX} bytes that are allowed"));
+    }
+    let json = |row: Option<Row>| match row {
+        Some(row) => to_json("a row", columns, &row, DATA_BYTES_MAX),
+        None => Ok(Bytes::new()),
+    };
+    Ok(ViewChange {
+        key: key.into_boxed_slice().into(),
+        before: json(before)?,
+        after: json(after)?,
+        position,
+    })
 }
 
 fn to_json(
@@ -179,10 +198,10 @@ fn to_json(
     row: &[Value],
     bytes_max: usize,
 ) -> Result<Bytes, String> {
-    let mut json = Vec::new();
+    let mut json = Vec::with_capacity(24 * columns.len());
     write_row(columns, row, &mut json, bytes_max);
     if json.len() > bytes_max {
-        return Err(format!("{what} has more than the {bytes_max} bytes that an event holds"));
+        return Err(format!("{what} has more than the {bytes_max} bytes that are allowed"));
     }
     Ok(json.into_boxed_slice().into())
 }

@@ -2,17 +2,18 @@
 //!
 //! The owner never looks at the outcome of a proposal. It proposes the same command until the state
 //! shows the next sequence number or another epoch, which covers refusals and unknown outcomes
-//! alike. After an error it loads the last checkpoint again, commits the results of the events
+//! alike. After an error it loads the last checkpoint again, commits the results of the steps
 //! before the failing one, and pauses the query.
 
 use crate::{
     batch::{Batch, ViewReader},
     definitions::Definitions,
+    events::EventReader,
     outbox::EntrySize,
     run::{Failure, Run},
 };
 use quorate_proto::command::v1::{CommitQuery, PauseQuery, command::Op};
-use quorate_sql::{Counts, Pace, SEMANTICS, Selection};
+use quorate_sql::{Counts, Pace, SEMANTICS};
 use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, Instant};
@@ -121,6 +122,7 @@ impl Owner {
         if run.loading.is_some() {
             return Ok(OwnerStep::Continue);
         }
+        run.update_omissions();
         let must_commit =
             last == Some(run.position) || (has_changes(run, &row) && run.is_full(self.size));
         let interval = commit_interval(&self.of, run, &row, view, must_commit)?;
@@ -147,8 +149,8 @@ impl Owner {
 
     /// The events that [`OwnerStep::Read`] asks for.
     #[must_use]
-    pub fn selections(&self) -> Vec<Selection> {
-        self.run.as_ref().map(|run| run.query.selections()).unwrap_or_default()
+    pub fn events(&self) -> EventReader {
+        self.run.as_ref().map(|run| EventReader::new(&run.query)).unwrap_or_default()
     }
 
     /// The reader that adds the changes of views to those events.
@@ -201,8 +203,8 @@ impl Owner {
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);
                 if outbox.is_empty() {
-                    let CommitQuery { state, events, changes, .. } = part;
-                    part = CommitQuery { state, events, changes, ..self.committing.take()? };
+                    let CommitQuery { state, events, changes, log, .. } = part;
+                    part = CommitQuery { state, events, changes, log, ..self.committing.take()? };
                 }
             }
             part.query_id = self.of.id;
@@ -221,7 +223,11 @@ impl Owner {
             return Ok(());
         }
         match Definitions::read(view)?.paced(self.pace.clone()).into_query(definition) {
-            Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
+            Ok(query) => {
+                let is_filling = view.view_state(self.of.id)?.is_some_and(|state| !state.is_ready);
+                self.run =
+                    Some(Run::new(self.of.clone(), query, row, is_filling, self.pace.clone()));
+            }
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");
                 self.failure = Some(Failure { after: Failure::AT_LAST_COMMIT, reason });
@@ -234,12 +240,13 @@ impl Owner {
 /// Whether the run has output, or has processed input, since the commit that `row` shows.
 fn has_changes(run: &Run, row: &QueryRow) -> bool {
     !run.outbox.is_empty()
+        || run.omissions != row.omissions
         || run.engine.counts().events != row.progress.events
         || run.views.cursors() != row.cursors
 }
 
 /// How long after the last commit the next one is due. None if none is needed, or none is possible
-/// because a position or an instant is processed only in part.
+/// because a step is processed only in part.
 fn commit_interval(
     query: &Assignment,
     run: &Run,
@@ -249,7 +256,7 @@ fn commit_interval(
 ) -> Result<Option<Duration>, StoreError> {
     let is_news = has_changes(run, row) || (run.caught_up && !row.progress.caught_up);
     let is_prompt = query.is_view() && run.is_drained;
-    let interval = if run.open.is_some() || run.engine.is_sliding() {
+    let interval = if !run.can_commit() {
         None
     } else if must_commit {
         Some(Duration::ZERO)

@@ -1,23 +1,28 @@
 //! The engine of a persistent query, with its position and its output since the last commit.
+//!
+//! It commits only between two steps. A query that writes a stream takes the first copy of its views as one
+//! step, because their rows never existed in part.
 
 use crate::{
     batch::{Batch, Item, ViewReader, ViewUpdate},
     convert,
     options::limits,
-    outbox::{EntrySize, Outbox},
+    outbox::{EntrySize, Outbox, view_change},
+    partitions::Partitions,
 };
 use quorate_proto::{
-    command::v1::{CommitQuery, ViewChange},
-    sql::v1::QueryOptions,
+    command::v1::CommitQuery,
+    sql::v1::{Omissions, QueryOptions},
 };
-use quorate_sql::{Engine, Pace, Pushed, Query, Row, RunError, write_row};
-use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, VIEW_KEY_BYTES_MAX, View};
+use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
+use quorate_state_machine::{Assignment, QueryRow, SKIPPED_POSITIONS_KEPT, StoredEvent, View};
 use quorate_store::StoreError;
 
-/// The maximum number of events that one step processes.
-const EVENTS_PER_STEP: usize = 512;
-/// A step loads checkpoints until it has this many bytes.
-const LOADED_BYTES_PER_STEP: usize = 1 << 20;
+/// The maximum number of items that one call processes.
+const ITEMS_PER_CALL: usize = 512;
+
+/// A call loads checkpoints until it has this many bytes.
+const LOADED_BYTES_PER_CALL: usize = 1 << 20;
 /// Loading this many checkpoints costs as much as loading one more entry's worth of bytes.
 const CHECKPOINTS_PER_ENTRY: usize = 128;
 
@@ -41,10 +46,21 @@ pub(crate) struct Run {
     pub(crate) outbox: Outbox,
     /// All events up to this position were processed.
     pub(crate) position: u64,
-    /// The position whose input is processed in part. Its results are still in the engine, and the
-    /// query cannot commit.
+    /// The step that was last begun.
+    step: u64,
+    /// While that step is processed in part: the position that its further items have.
     pub(crate) open: Option<u64>,
-    /// How far the views are read, unless a position is open.
+    /// The position of the last event that the engine has got.
+    last_event: u64,
+    /// Whether it is a materialized view that has no readers yet.
+    is_filling: bool,
+    /// Whether it writes a stream, and withholds its results until it has copied its views.
+    is_copying: bool,
+    partitions: Option<Partitions>,
+    /// As [`QueryRow::omissions`] and [`QueryRow::recovered_at`].
+    pub(crate) omissions: Omissions,
+    recovered_at: u64,
+    /// How far the views are read, unless a step is open.
     pub(crate) views: ViewReader,
     /// The log time at which the result held, in milliseconds since 1970.
     log_time: i64,
@@ -67,12 +83,30 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn new(of: Assignment, query: Query, row: &QueryRow, pace: Pace) -> Self {
+    pub(crate) fn new(
+        of: Assignment,
+        query: Query,
+        row: &QueryRow,
+        is_filling: bool,
+        pace: Pace,
+    ) -> Self {
+        let skips = row.earlier_skips.iter().copied().chain(row.options.skip_position).collect();
+        let views = ViewReader::new(query.views(), &row.cursors);
         Self {
             engine: Engine::new(&query, limits(&row.options))
-                .skipping(row.options.skip_invalid, row.options.skip_position)
+                .skipping(row.options.skip_invalid, skips)
                 .paced(pace),
-            views: ViewReader::new(query.views(), &row.cursors),
+            last_event: 0,
+            step: 0,
+            is_filling,
+            is_copying: !of.is_view()
+                && views.is_partial()
+                && query.is_updating()
+                && !query.is_stateless(),
+            partitions: None,
+            omissions: row.omissions.clone(),
+            recovered_at: row.recovered_at,
+            views,
             query,
             outbox: Outbox::default(),
             position: row.progress.position,
@@ -93,7 +127,7 @@ impl Run {
     /// Loads the next checkpoints. After a failure the run is unusable.
     pub(crate) fn load(&mut self, view: &View) -> Result<Result<(), Failure>, StoreError> {
         let mut bytes = 0;
-        while bytes < LOADED_BYTES_PER_STEP
+        while bytes < LOADED_BYTES_PER_CALL
             && let Some(from) = self.loading
         {
             // If this read fails, the next step repeats it.
@@ -101,9 +135,9 @@ impl Run {
             self.loading = None;
             let Some((checkpoint, next)) = found else { break };
             if let Err(error) = self.engine.restore(&checkpoint) {
-                return Ok(Err(self.failure(&error, None)));
+                return Ok(Err(self.failure(&error)));
             }
-            bytes += checkpoint.len() + LOADED_BYTES_PER_STEP / CHECKPOINTS_PER_ENTRY;
+            bytes += checkpoint.len() + LOADED_BYTES_PER_CALL / CHECKPOINTS_PER_ENTRY;
             self.checkpoints += 1;
             self.loading = Some(next);
         }
@@ -144,7 +178,7 @@ impl Run {
                 self.resume_statement()
             );
             return Err(Failure {
-                after: self.open.map_or(self.position, |_| Failure::AT_LAST_COMMIT),
+                after: if self.can_commit() { self.position } else { Failure::AT_LAST_COMMIT },
                 reason,
             });
         }
@@ -159,9 +193,16 @@ impl Run {
                 self.resume_statement()
             );
             return Err(Failure {
-                after: self.open.map_or(self.position, |_| Failure::AT_LAST_COMMIT),
+                after: if self.can_commit() { self.position } else { Failure::AT_LAST_COMMIT },
                 reason,
             });
+        }
+        if has_started && !self.engine.is_done() && batch.trimmed > self.position {
+            self.omissions.trimmed_position = batch.trimmed;
+        }
+        if self.partitions.as_ref() != Some(&batch.partitions) {
+            self.engine.set_partitions(batch.partitions.all());
+            self.partitions = Some(batch.partitions.clone());
         }
         self.has_started = true;
         self.batch = Some(batch);
@@ -181,21 +222,30 @@ impl Run {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
         let last = until.unwrap_or(u64::MAX);
         let changes = batch.changes.len();
-        // The extra round only completes the position of the last item.
-        for step in 0..=EVENTS_PER_STEP {
-            let split = batch.is_split.then_some(batch.position);
-            let next = batch.next_position();
-            // The open position is complete once neither this batch nor the next has an item of it.
-            if let Some(position) = self.open.take_if(|open| next.or(split) != Some(*open)) {
-                // The changes of a view cannot be skipped.
-                self.take_output(position, self.views.is_empty().then_some(position))?;
-                self.position = position;
-                // Otherwise a query that is behind a view might never be between two positions.
-                if self.is_full(size) || (split.is_some() && next.or(split) == split) {
+        if self.is_copying && !batch.views.is_partial() {
+            if self.open.is_none() {
+                self.engine.end_step().map_err(|error| self.failure(&error))?;
+                self.take_output(self.position)?;
+            }
+            self.is_copying = false;
+        }
+        if self.is_copying {
+            self.engine.begin_step();
+        }
+        // The extra round only completes the step of the last item.
+        for round in 0..=ITEMS_PER_CALL {
+            let next = batch.next_step();
+            if let Some(step) = self.open.take_if(|step| !batch.continues(*step)) {
+                self.end_step(self.step.max(self.position))?;
+                let following = next.or(batch.split);
+                let reached = following.map_or(batch.position, |next| next - 1).min(last);
+                self.position = reached.max(step).max(self.last_event);
+                // Otherwise a query that is behind a view might never be between two steps.
+                if self.is_full(size) || (batch.split.is_some() && following == batch.split) {
                     break;
                 }
             }
-            if step == EVENTS_PER_STEP {
+            if round == ITEMS_PER_CALL {
                 break;
             }
             if self.open.is_none() && self.pass_time(&batch, until)? {
@@ -207,11 +257,18 @@ impl Run {
             let Some(item) = next.filter(|&next| next <= last).and_then(|_| batch.pop()) else {
                 return self.end_batch(&batch, until);
             };
-            let cause = if matches!(item, Item::Event(_)) { next } else { None };
-            self.push(item).map_err(|error| self.failure(&error, cause))?;
+            if let (None, Item::Event(event)) = (self.open, &item) {
+                // What time causes is no part of the write, whenever the query learns the time.
+                self.advance(Some(convert::record_time(event)))?;
+            }
+            if self.open.is_none() {
+                self.step = next.unwrap_or(self.position);
+            }
             self.open = next;
+            self.engine.begin_step();
+            self.push(item, &batch.partitions).map_err(|error| self.failure(&error))?;
         }
-        // Log time may have filled the step before the first row of a page.
+        // Log time may have filled the call before the first row of a page.
         if batch.changes.len() < changes {
             self.views = batch.rest_of_views();
         }
@@ -223,16 +280,16 @@ impl Run {
     fn pass_time(&mut self, batch: &Batch, until: Option<u64>) -> Result<bool, Failure> {
         let log_time = match batch.events.front() {
             _ if self.engine.is_done() => None,
-            Some(next) if until.is_none_or(|last| next.position <= last) => {
-                next.record_time.map(convert::millis)
+            Some(next) if until.is_none_or(|last| next.write_position() <= last) => {
+                batch.next_record_time()
             }
             _ if until.is_none() => batch.log_time,
             _ => None,
         };
         let Some(time) = log_time else { return Ok(false) };
-        if self.engine.slide(time).map_err(|error| self.failure(&error, None))? {
+        if self.engine.slide(time).map_err(|error| self.failure(&error))? {
             self.reach(self.engine.log_time());
-            return self.take_output(self.position, None).map(|()| true);
+            return self.take_output(self.position).map(|()| true);
         } else if batch.events.is_empty() && !batch.is_empty() {
             // The changes of a view have no time of their own.
             self.advance(log_time)?;
@@ -243,7 +300,10 @@ impl Run {
     fn end_batch(&mut self, batch: &Batch, until: Option<u64>) -> Result<(), Failure> {
         let last = until.unwrap_or(u64::MAX);
         self.views = batch.rest_of_views();
-        if batch.is_split && batch.position <= last {
+        if let Some(step) = batch.split.filter(|step| *step <= last) {
+            if self.open.is_none() {
+                self.step = step;
+            }
             self.open = Some(batch.position);
             return Ok(());
         }
@@ -271,116 +331,99 @@ impl Run {
             return Ok(());
         }
         let advanced = self.engine.advance(log_time.unwrap_or(i64::MIN));
-        advanced.map_err(|error| self.failure(&error, None))?;
-        self.take_output(self.position, None)
+        advanced.map_err(|error| self.failure(&error))?;
+        self.take_output(self.position)
     }
 
-    fn push(&mut self, item: Item) -> Result<(), RunError> {
+    fn push(&mut self, item: Item, partitions: &Partitions) -> Result<(), RunError> {
         match item {
-            _ if self.engine.is_done() => {}
+            _ if self.engine.is_done() => Ok(()),
             Item::Change(ViewUpdate { view_id, change, .. }) => {
-                self.engine.push_view(view_id, change.position, &change.before, &change.after)?;
+                self.engine.push_view(view_id, change.position, &change.before, &change.after)
             }
-            Item::Event(mut event) => {
-                self.reach(event.record_time.map_or(0, convert::millis));
-                let pushed =
-                    self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
-                if pushed == Pushed::Late && !self.of.streams.late.is_empty() {
-                    // The copy of a redacted event must not be a tombstone.
-                    if event.redacted {
-                        event.data = Some(bytes::Bytes::new());
-                    }
-                    self.outbox.add_late(&self.of.streams.late, event);
-                }
+            Item::Event(event) => self.push_event(&event, partitions.topic_of(event.stream())),
+        }
+    }
+
+    fn push_event(&mut self, event: &StoredEvent, topic: Option<&str>) -> Result<(), RunError> {
+        let position = event.position;
+        self.last_event = position;
+        self.reach(convert::record_time(event));
+        match convert::with_event(event, topic, |event| self.engine.push(event))? {
+            Pushed::Late if !self.of.streams.late.is_empty() => {
+                let copy = event.decode().map_err(|error| RunError::InvalidEvent {
+                    position,
+                    reason: format!("its stream: {error}"),
+                })?;
+                self.outbox.add_late(&self.of.streams.late, copy);
             }
+            Pushed::Skipped(_) => {
+                let positions = &mut self.omissions.skipped_positions;
+                positions.push(position);
+                positions.drain(..positions.len().saturating_sub(SKIPPED_POSITIONS_KEPT));
+            }
+            Pushed::Ignored | Pushed::Accepted | Pushed::Late => {}
         }
         Ok(())
     }
 
-    /// Moves the output of the engine to the outbox. `cause` is the position of the event to blame.
-    fn take_output(&mut self, position: u64, cause: Option<u64>) -> Result<(), Failure> {
-        if self.of.is_view() {
-            self.take_view_changes(position, cause)
-        } else {
-            self.take_results(position).map_err(|error| self.failure(&error, cause))
-        }
+    /// Whether the run is between two steps.
+    pub(crate) fn can_commit(&self) -> bool {
+        self.open.is_none() && !self.is_copying && !self.engine.is_sliding()
     }
 
-    /// Moves the output of a materialized view to the outbox, as at most one change for each key.
-    fn take_view_changes(&mut self, position: u64, cause: Option<u64>) -> Result<(), Failure> {
-        let changes = Vec::from_iter(core::iter::from_fn(|| self.engine.pop()));
-        let columns = self.query.columns();
-        let key = self.query.key().unwrap_or_default();
-        let json = |row: Option<&Row>| {
-            let mut json = Vec::new();
-            if let Some(row) = row {
-                write_row(columns, row, &mut json, DATA_BYTES_MAX);
-            }
-            bytes::Bytes::from(json.into_boxed_slice())
-        };
-        let unfit = |run: &Self, what: String, instead: &str| {
-            let skip = cause.map_or_else(String::new, |at| {
-                format!(
-                    "; to skip the event, run {} ('skip-position' = '{at}')",
-                    run.resume_statement()
-                )
-            });
-            let reason =
-                format!("at position {position}: {what}; {}{skip}", run.recreate_advice(instead));
-            Failure { after: run.position, reason }
-        };
-        let netted = crate::keyed::net(columns, key, changes).map_err(|duplicate| {
-            let row = json(Some(&duplicate.0));
-            let what = format!("another row has the key of {:.200}", String::from_utf8_lossy(&row));
-            unfit(self, what, "a unique PRIMARY KEY, or GROUP BY the key in the")
-        })?;
+    fn end_step(&mut self, step: u64) -> Result<(), Failure> {
+        if !self.is_copying {
+            self.engine.end_step().map_err(|error| self.failure(&error))?;
+        }
+        self.take_output(step)
+    }
+
+    /// Moves what the engine has published to the outbox. As JSON it may need more memory than before.
+    fn take_output(&mut self, step: u64) -> Result<(), Failure> {
+        let failed = self.engine.failures();
+        if core::mem::replace(&mut self.omissions.failed, failed) > 0 && failed == 0 {
+            self.recovered_at = step;
+        }
         let limit = limits(&self.options).memory_bytes;
         let start = self.outbox.memory_bytes();
-        for change in netted {
-            let before = json(change.before.as_ref());
-            let after = json(change.after.as_ref());
-            if change.key.len() > VIEW_KEY_BYTES_MAX {
-                let bytes = change.key.len();
-                let what =
-                    format!("a key has {bytes} bytes, and the limit is {VIEW_KEY_BYTES_MAX}");
-                return Err(unfit(self, what, "a shorter key, such as a hash, in the"));
-            } else if after.len() > DATA_BYTES_MAX {
-                let what = format!("a row has more than {DATA_BYTES_MAX} bytes");
-                return Err(unfit(self, what, "fewer or shorter columns in the"));
-            }
-            self.outbox.add_change(ViewChange { key: change.key.into(), before, after, position });
-            if self.memory_bytes() - start > limit {
-                return Err(self.failure(&RunError::MemoryLimit { limit }, cause));
+        while self.take_change(step).map_err(|what| self.unfit(step, &what))? {
+            if self.memory_bytes().saturating_sub(start) > limit {
+                return Err(self.failure(&RunError::MemoryLimit { limit }));
             }
         }
         Ok(())
     }
 
-    /// Moves the results of one event to the outbox. As JSON they may need more memory than before.
-    fn take_results(&mut self, position: u64) -> Result<(), RunError> {
-        let limit = limits(&self.options).memory_bytes;
-        let before = self.outbox.memory_bytes();
-        let wrong = |reason| RunError::Evaluation { position, reason, by_watermark: false };
-        let check = |bytes: usize| {
-            if bytes - before > limit { Err(RunError::MemoryLimit { limit }) } else { Ok(()) }
-        };
+    /// Returns whether there was a change, or why it is too large.
+    fn take_change(&mut self, step: u64) -> Result<bool, String> {
         let columns = self.query.columns();
-        if let Some(key) = self.query.key()
+        if self.of.is_view() {
+            let Some(change) = self.engine.pop_keyed() else { return Ok(false) };
+            let change = view_change(columns, change, step)?;
+            if !self.is_filling {
+                self.outbox.changes.log(&change);
+            }
+            // The state machine checks a declared key, so it must see the change of each step.
+            self.outbox.changes.add(change, !self.query.key_is_declared());
+        } else if let Some(key) = self.query.key()
             && self.query.is_updating()
         {
-            let changes = std::iter::from_fn(|| self.engine.pop()).collect();
-            let changes = crate::keyed::net(columns, key, changes)
-                .map_err(|_| wrong("two rows of the result have the same key".to_owned()))?;
-            for change in changes {
-                self.outbox.add_keyed(columns, key, &change).map_err(wrong)?;
-                check(self.memory_bytes())?;
-            }
+            let Some(change) = self.engine.pop_keyed() else { return Ok(false) };
+            self.outbox.add_keyed(columns, key, &change)?;
+        } else {
+            let Some(change) = self.engine.pop() else { return Ok(false) };
+            self.outbox.add_result(columns, &change)?;
         }
-        while let Some(change) = self.engine.pop() {
-            self.outbox.add_result(columns, &change).map_err(wrong)?;
-            check(self.memory_bytes())?;
-        }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Notes whether results wait for the watermark, and for which partition.
+    pub(crate) fn update_omissions(&mut self) {
+        let is_open = self.engine.has_open_windows();
+        let slowest = if is_open { self.engine.slowest_partition() } else { None };
+        self.omissions.open_windows = is_open;
+        slowest.unwrap_or_default().clone_into(&mut self.omissions.slowest_partition);
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -389,13 +432,16 @@ impl Run {
 
     /// Whether enough for one entry has accumulated.
     pub(crate) fn is_full(&self, size: EntrySize) -> bool {
-        self.outbox.is_half_full(size, self.engine.changed_bytes())
+        // A checkpoint is several times smaller than its entries are in memory.
+        !self.is_copying && self.outbox.is_half_full(size, self.engine.changed_bytes() / 4)
     }
 
     /// Adds a checkpoint to the outbox, and returns what only the last part of the commit has. Full
     /// checkpoints are written once the chain has outgrown the state, so their cost is proportional to
     /// that of the changes.
     pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> CommitQuery {
+        self.is_filling &= self.views.is_partial() || self.position < row.created_after;
+
         let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
         let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;
         self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
@@ -408,30 +454,47 @@ impl Run {
             full,
             cursors: self.views.cursors().to_vec(),
             partial: self.views.is_partial(),
+            omissions: Some(self.omissions.clone()),
+            recovered_at: self.recovered_at,
             ..CommitQuery::default()
         }
     }
 
-    /// Describes an error, which the event at a position may have caused.
-    fn failure(&self, error: &RunError, position: Option<u64>) -> Failure {
+    /// Describes an error. Only an event that is itself at fault gets the advice to skip it.
+    fn failure(&self, error: &RunError) -> Failure {
         let resume = self.resume_statement();
         let join = self.query.keyless_join().map(|join| join + "; ").unwrap_or_default();
         let raise = |option| format!("{join}to raise the limit, run {resume} ('{option}' = '...')");
-        let advice = match (error, position) {
-            (RunError::StateLimit { .. }, _) => raise("max-state"),
-            (RunError::MemoryLimit { .. } | RunError::WorkLimit { .. }, _) => raise("max-memory"),
-            (RunError::Evaluation { by_watermark: true, .. }, _) => format!(
-                "this is a result of earlier events, so skipping does not help: {}",
-                self.recreate_advice("a corrected")
-            ),
-            (RunError::InvalidEvent { position, .. }, _) => format!(
+        let advice = match error {
+            RunError::StateLimit { .. } => raise("max-state"),
+            RunError::MemoryLimit { .. } | RunError::WorkLimit { .. } => raise("max-memory"),
+            RunError::InvalidEvent { position, .. } => format!(
                 "to skip all such events, resume with ('on-error' = 'skip'); to skip this one, run \
                  {resume} ('skip-position' = '{position}')"
             ),
-            (_, Some(at)) => format!("to skip the event, run {resume} ('skip-position' = '{at}')"),
-            (_, None) => self.recreate_advice("a corrected"),
+            RunError::Evaluation { blames_event: true, position, .. } => {
+                format!("to skip the event, run {resume} ('skip-position' = '{position}')")
+            }
+            RunError::Evaluation { .. } => format!(
+                "guard the expression, as with NULLIF(divisor, 0) or TRY_CAST: {}",
+                self.recreate_advice("the corrected")
+            ),
+            RunError::Interrupted | RunError::Checkpoint(_) => self.recreate_advice("the same"),
         };
-        Failure { after: self.position, reason: format!("{:.300}; {advice}", error.to_string()) }
+        self.before_this_step(format!("{:.300}; {advice}", error.to_string()))
+    }
+
+    /// Describes a result that is too large to be stored.
+    fn unfit(&self, step: u64, what: &str) -> Failure {
+        let advice = self.recreate_advice("the corrected");
+        self.before_this_step(format!(
+            "at position {step}: {what}; select fewer or shorter columns: {advice}"
+        ))
+    }
+
+    const fn before_this_step(&self, reason: String) -> Failure {
+        let after = if self.is_copying { Failure::AT_LAST_COMMIT } else { self.position };
+        Failure { after, reason }
     }
 
     /// The advice to start again with `which` statement.
@@ -439,7 +502,7 @@ impl Run {
         if self.of.is_view() {
             format!("use CREATE OR REPLACE MATERIALIZED VIEW with {which} statement")
         } else {
-            format!("drop the query, and create {which} one")
+            format!("drop the query, and create {which} one with a new output stream")
         }
     }
 

@@ -54,12 +54,17 @@ impl Node {
         let offer = self.h.outcome(Op::AssignQueries(AssignQueries {
             node_id: 1,
             session_id: 0,
-            leaves: false,
+            ..Default::default()
         }));
         let Some(outcome::Result::OpenSession(opened)) = offer.result else { panic!("{offer:?}") };
         let share = self.h.view().query_share(NodeId::new(1), SessionId::new(opened.session_id));
         let query = share.unwrap().queries.pop().inspect(|query| self.id = query.id);
         self.owner = query.map(|query| Owner::new(query, EntrySize::default()));
+    }
+
+    /// Appends each event as a write of its own.
+    fn append_each(&mut self, stream: &str, numbers: impl IntoIterator<Item = u64>) {
+        numbers.into_iter().for_each(|n| self.append(stream, [n]));
     }
 
     fn append(&mut self, stream: &str, numbers: impl IntoIterator<Item = u64>) {
@@ -86,18 +91,14 @@ impl Node {
         let mut has_read = false;
         let op = loop {
             match owner.step(now, &view).unwrap() {
-                OwnerStep::Continue => has_read &= !owner.selections().is_empty(),
+                OwnerStep::Continue => has_read &= !owner.events().selections().is_empty(),
                 OwnerStep::Propose(op) => break op,
                 OwnerStep::Read { after, .. } if !has_read => {
-                    let page = view.merged_page(&[], &["in"], after, usize::MAX).unwrap().unwrap();
                     owner.deliver(Batch {
-                        events: page.events.into(),
-                        position: view.head().unwrap().position.value(),
                         log_time: Some(self.h.now_ms.cast_signed()),
-                        caught_up: true,
                         trimmed: view.query_trimmed(self.id).unwrap(),
                         removed_tombstone: view.query_removed_tombstone(self.id).unwrap(),
-                        ..Batch::default()
+                        ..owner.events().read(&view, after, usize::MAX).unwrap()
                     });
                     has_read = true;
                 }
@@ -207,24 +208,40 @@ fn checkpoints_stay_proportional_to_a_state_that_is_larger_than_an_entry() {
 }
 
 #[test]
-fn a_bad_event_pauses_the_query_after_the_earlier_results_and_can_be_skipped() {
-    let mut node = Node::new("", "SELECT 12 / n AS n FROM t");
-    node.append("in", [1, 2, 0, 3, 1 << 40, 4]);
-    assert_eq!(node.output(), [12, 6]);
-    node.sql("RESUME QUERY q").unwrap();
-    assert_eq!(node.output(), [12, 6]);
-    node.follow_advice("at position 3: division by zero");
-    assert_eq!(node.output(), [12, 6, 4]);
-    node.follow_advice("position 5 does not fit");
-    assert_eq!(node.output(), [12, 6, 4, 3]);
+fn malformed_events_pause_the_query_before_their_write_and_can_be_skipped_one_by_one() {
+    let mut node = Node::new("", "SELECT n FROM t");
+    node.append("in", [1, 2]);
+    node.append("in", [3, 1 << 40, 1 << 40, 4]);
+    for position in [4, 5] {
+        assert_eq!(node.output(), [1, 2]);
+        node.follow_advice(&format!("position {position} does not fit"));
+    }
+    assert_eq!(node.output(), [1, 2, 3, 4]);
+    assert_eq!(node.status().omissions.unwrap().skipped_positions, [4, 5]);
+}
+
+#[test]
+fn a_query_pauses_only_if_an_expression_fails_at_the_end_of_a_write_and_is_not_advised_to_skip() {
+    let mut node = Node::new("", "SELECT 12 / MOD(SUM(n), 5) AS n FROM t HAVING COUNT(*) > 0");
+    node.append("in", [5, 1, 4, 2]);
+    node.append("in", [1, 2]);
+    node.append("in", [1]);
+    for _ in 0..2 {
+        assert_eq!(node.output(), [6]);
+        let reason = node.status().reason;
+        assert!(reason.starts_with("at position 6: division by zero"), "{reason}");
+        assert!(reason.contains("NULLIF") && !reason.contains("skip"), "{reason}");
+        node.sql("RESUME QUERY q").unwrap();
+    }
 }
 
 #[test]
 fn a_result_that_no_event_can_hold_pauses_the_query() {
     let mut node = Node::new("", "SELECT n, REPEAT('x', n) AS x, REPEAT('y', n) AS y FROM t");
-    node.append("in", [500_000, 600_000, 1]);
+    node.append_each("in", [500_000, 600_000, 1]);
     assert_eq!(node.output(), [500_000]);
-    node.follow_advice("more than the 1048576 bytes");
+    assert!(node.status().reason.contains("more than the 1048576 bytes"));
+    node.sql("RESUME QUERY q WITH ('skip-position' = '2')").unwrap();
     assert_eq!(node.output(), [500_000, 1]);
 }
 
@@ -233,7 +250,7 @@ fn a_query_pauses_at_its_limits_and_continues_with_higher_ones() {
     for limit in ["state", "memory"] {
         let mut node =
             Node::new(&format!("WITH ('max-{limit}' = '8KiB')"), "SELECT DISTINCT n FROM t");
-        node.append("in", 0..1_000);
+        node.append_each("in", 0..1_000);
         assert!((1..1_000).contains(&node.output().len()));
         assert!(node.status().progress.unwrap().state_bytes <= 8_192);
         node.follow_advice(&format!("the {limit} of the query exceeds its limit of 8192 bytes"));
@@ -323,12 +340,12 @@ fn a_query_that_pauses_before_its_first_commit_misses_only_what_is_deleted_later
         let mut node = Node::new("", "SELECT 12 / n AS n FROM t");
         node.append("in", [1]);
         node.delete("in");
-        node.append("in", [0, 2]);
+        node.append("in", [1 << 40, 2]);
         assert!(node.output().is_empty() && node.commits.is_empty());
         if deletes {
             node.delete("in");
         }
-        node.follow_advice("division by zero");
+        node.follow_advice("does not fit");
         assert_eq!(node.output().len(), usize::from(!deletes));
         assert_eq!(node.status().reason.contains("were deleted"), deletes);
     }
@@ -342,7 +359,7 @@ fn a_replay_may_read_the_feed_and_keeps_its_reason_if_the_input_is_gone() {
     node.sql("INSERT INTO STREAM 'out' SELECT 12 / n AS n FROM t").unwrap();
     assert!(!node.until_read());
     assert_eq!(node.output(), [12]);
-    node.append("in", [2, 0]);
+    node.append_each("in", [2, 0]);
     let events =
         node.h.view().merged_page(&["in"], &[], 1, usize::MAX).unwrap().unwrap().events.into();
     node.owner.as_mut().unwrap().deliver(Batch { events, position: 4, ..Batch::default() });
@@ -378,7 +395,8 @@ fn an_error_in_the_result_of_a_window_does_not_blame_the_event_that_closes_it() 
         node.h.now_ms += 60_000;
         node.append("in", [1]);
         assert!(node.output().is_empty());
-        assert!(node.status().reason.contains("skipping does not help"), "{:?}", node.status());
+        let reason = node.status().reason;
+        assert!(reason.contains("division by zero") && !reason.contains("skip"), "{reason}");
     }
 }
 

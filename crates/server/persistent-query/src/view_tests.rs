@@ -87,7 +87,7 @@ impl Node {
             share.expect("readable")
         };
         if share(self).assign.is_some() {
-            let offer = AssignQueries { node_id: 1, session_id: 0, leaves: false };
+            let offer = AssignQueries { node_id: 1, session_id: 0, ..Default::default() };
             let offer = self.h.outcome(Op::AssignQueries(offer)).result;
             let Some(outcome::Result::OpenSession(opened)) = offer else { panic!("{offer:?}") };
             self.session = opened.session_id;
@@ -110,20 +110,14 @@ impl Node {
                 OwnerStep::Continue => {}
                 OwnerStep::Propose(op) => break op,
                 OwnerStep::Read { after, .. } if has_more.is_none() => {
-                    let streams = if owner.selections().is_empty() { &[][..] } else { &["in"] };
-                    let page = view.merged_page(streams, &[], after, self.batch_bytes);
-                    let page = page.expect("readable").expect("one stream");
-                    let head = view.head().expect("readable");
-                    let (end, offset) = (head.position.value(), head.time_offset.as_millis());
+                    let page =
+                        owner.events().read(&view, after, self.batch_bytes).expect("readable");
+                    let offset = view.head().expect("readable").time_offset.as_millis();
                     let now_ms = self.h.now_ms.cast_signed() - i64::try_from(offset).expect("fits");
                     let batch = Batch {
-                        events: page.events.into(),
-                        position: if page.more { page.through } else { end },
                         log_time: (!page.more).then_some(now_ms),
                         time_max: (offset > 0).then_some(now_ms),
-                        caught_up: !page.more,
-                        more: page.more,
-                        ..Batch::default()
+                        ..page
                     };
                     let batch = owner.views().read(&view, after, batch, self.batch_bytes);
                     let batch = batch.expect("readable");
@@ -361,7 +355,7 @@ fn a_view_that_cannot_store_a_row_pauses_with_what_to_write_instead() {
             "SELECT t.v AS k, n AS v, '' AS x FROM t JOIN (VALUES (1), (2)) AS u (n) ON n <= t.v",
             "PRIMARY KEY",
         ),
-        ("SELECT k, v, REPEAT('x', CAST(v * 3000 AS INT)) AS x FROM t", "a shorter key"),
+        ("SELECT k, v, REPEAT('x', CAST(v * 3000 AS INT)) AS x FROM t", "a key has more than"),
         (
             "SELECT v AS k, v, '' AS x, REPEAT('y', CAST(v * 300000 AS INT)) AS y, \
           REPEAT('z', CAST(v * 300000 AS INT)) AS z FROM t",
@@ -385,14 +379,46 @@ fn a_view_that_cannot_store_a_row_pauses_with_what_to_write_instead() {
 }
 
 #[test]
-fn a_view_that_fails_on_a_change_of_its_input_keeps_the_result_before_it() {
-    let mut node =
-        Node::new(&[SUMS, "CREATE MATERIALIZED VIEW q AS SELECT k, 12 / (3 - v) AS v FROM sums"]);
+fn a_failed_expression_is_reported_until_each_dependent_view_has_its_retraction() {
+    let mut node = Node::new(&[
+        SUMS,
+        "CREATE MATERIALIZED VIEW q AS SELECT k, COALESCE(12 / (v - 3), 99) AS v FROM sums",
+        "CREATE MATERIALIZED VIEW copy AS SELECT * FROM q",
+    ]);
+    let shown = |node: &Node, name| (node.rows(name), node.status(name).omissions.unwrap().failed);
+    node.append(1, 3);
     node.run();
-    let positions = [1, 1, 1].map(|v| node.append(1, v));
+    node.sql("PAUSE MATERIALIZED VIEW copy").unwrap();
+    assert_eq!(shown(&node, "q"), (vec![(1, 99)], 1));
+    node.session = 0;
+    node.append(1, 2);
     node.run();
-    assert!(node.status("q").reason.contains("division by zero"));
-    assert_eq!((node.rows("q"), node.state("q").position), (vec![(1, 12)], positions[1]));
+    assert_eq!(shown(&node, "q"), (vec![(1, 6)], 0));
+    assert_eq!(shown(&node, "copy"), (vec![(1, 99)], 1));
+    node.sql("RESUME MATERIALIZED VIEW copy").unwrap();
+    node.run();
+    assert_eq!(shown(&node, "copy"), (vec![(1, 6)], 0));
+}
+
+#[test]
+fn a_view_that_is_filling_commits_only_its_last_rows_and_logs_none() {
+    let mut node = Node::new(&[]);
+    (0..300).for_each(|n| _ = node.append(n % 3, 1));
+    node.sql(SUMS).unwrap();
+    node.run();
+    assert_eq!((node.rows("sums"), node.state("sums").next_change), (node.sums(300), 0));
+    assert_eq!(node.commits.iter().map(|commit| commit.changes.len()).sum::<usize>(), 3);
+}
+
+#[test]
+fn a_query_publishes_nothing_of_a_view_that_it_has_copied_in_part() {
+    let mut node = Node::new(&[SUMS]);
+    (node.size, node.batch_bytes) = (SMALL, 100);
+    (0..20).for_each(|k| _ = node.append(k, 2));
+    node.sql("INSERT INTO STREAM 'out' SELECT COUNT(*) AS k, SUM(v) AS v FROM sums").unwrap();
+    node.run();
+    let events = node.h.view().events("out", 0, usize::MAX, usize::MAX).unwrap();
+    assert_eq!(Rows::from_iter(events.iter().map(|event| pair(event.data()))), [(20, 40)]);
 }
 
 #[test]

@@ -83,7 +83,7 @@ pub use event::{
 pub use group::{Availability, GroupBacklog, OldestEvent, SearchCursor};
 pub use kafka::{
     GROUP_BYTES_MAX, GroupSummary, OFFSET_METADATA_BYTES_MAX, PARTITIONS_MAX, Partition,
-    RECORDS_MAX, TopicInfo,
+    RECORDS_MAX, TopicInfo, rows::streams_of,
 };
 pub use kv::deletions::limit_deletion;
 pub use kv::large::Scans;
@@ -107,7 +107,8 @@ pub use snapshot::salvage::{Salvaged, Skipped};
 pub use snapshot::scrub::{describe_without_names, skip_newer_rows};
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
-    Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, QueryShare, REASON_BYTES_MAX, SQL_BYTES_MAX,
-    VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewPage, ViewState, definition_not_found, kind_name,
+    Assignment, ChunkWriter, MEMBERS_MAX, OFFER_TTL, QueryRow, QueryShare, REASON_BYTES_MAX,
+    SHARED_COMMITS_MAX, SKIPPED_POSITIONS_KEPT, SQL_BYTES_MAX, VIEW_CHANGES_MAX,
+    VIEW_KEY_BYTES_MAX, ViewPage, ViewState, definition_not_found, kind_name,
 };
 pub use transaction::TransactionCounts;

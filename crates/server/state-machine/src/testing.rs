@@ -18,7 +18,7 @@ use crate::{
     Machine, MachineConfig, View,
 };
 use quorate_proto::{
-    command::v1::{Command, Origin, Outcome, Refusal, command::Op, outcome},
+    command::v1::{Command, Origin, Outcome, Refusal, ViewChange, ViewChunk, command::Op, outcome},
     kv::v1::{DeleteRangeRequest, PutRequest, RangeRequest},
 };
 use quorate_raft::{Entry, Payload};
@@ -305,4 +305,11 @@ impl<T> Decided<T> for Result<T, crate::Error> {
     fn decided(self) -> Result<T, Refusal> {
         crate::catch_refusal(self).expect("the store works")
     }
+}
+
+/// The changelog of a commit that has only these changes: one uncompressed chunk, or none.
+#[must_use]
+pub fn changelog(changes: &[ViewChange]) -> Vec<ViewChunk> {
+    let chunk = ViewChunk { changes: changes.to_vec(), ..ViewChunk::default() };
+    if changes.is_empty() { Vec::new() } else { vec![chunk] }
 }

@@ -283,6 +283,8 @@ const (
 	ProblemCode_PROBLEM_CODE_SHARD_LOAD_FAILING ProblemCode = 114
 	// In the last hour, events were removed before a consumer group had settled them.
 	ProblemCode_PROBLEM_CODE_GROUP_MISSED_EVENTS ProblemCode = 115
+	// An expression of a materialized view fails, and gives NULL.
+	ProblemCode_PROBLEM_CODE_VIEW_EXPRESSION_FAILING ProblemCode = 116
 )
 
 // Enum value maps for ProblemCode.
@@ -338,6 +340,7 @@ var (
 		113: "PROBLEM_CODE_SHARD_UNSERVED",
 		114: "PROBLEM_CODE_SHARD_LOAD_FAILING",
 		115: "PROBLEM_CODE_GROUP_MISSED_EVENTS",
+		116: "PROBLEM_CODE_VIEW_EXPRESSION_FAILING",
 	}
 	ProblemCode_value = map[string]int32{
 		"PROBLEM_CODE_UNSPECIFIED":               0,
@@ -390,6 +393,7 @@ var (
 		"PROBLEM_CODE_SHARD_UNSERVED":            113,
 		"PROBLEM_CODE_SHARD_LOAD_FAILING":        114,
 		"PROBLEM_CODE_GROUP_MISSED_EVENTS":       115,
+		"PROBLEM_CODE_VIEW_EXPRESSION_FAILING":   116,
 	}
 )
 
@@ -5926,7 +5930,7 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x10ALARM_CLOCK_JUMP\x10n\x12\x16\n" +
 	"\x12ALARM_CANNOT_STORE\x10o\x12\x14\n" +
 	"\x10ALARM_ROWS_SAVED\x10x\x12\x14\n" +
-	"\x0fALARM_DATA_LOST\x10\xc8\x01*\x82\r\n" +
+	"\x0fALARM_DATA_LOST\x10\xc8\x01*\xac\r\n" +
 	"\vProblemCode\x12\x1c\n" +
 	"\x18PROBLEM_CODE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16PROBLEM_CODE_NO_LEADER\x10\x01\x12\x1b\n" +
@@ -5978,7 +5982,8 @@ const file_quorate_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x1cPROBLEM_CODE_BRANCH_IN_DOUBT\x10p\x12\x1f\n" +
 	"\x1bPROBLEM_CODE_SHARD_UNSERVED\x10q\x12#\n" +
 	"\x1fPROBLEM_CODE_SHARD_LOAD_FAILING\x10r\x12$\n" +
-	" PROBLEM_CODE_GROUP_MISSED_EVENTS\x10s*f\n" +
+	" PROBLEM_CODE_GROUP_MISSED_EVENTS\x10s\x12(\n" +
+	"$PROBLEM_CODE_VIEW_EXPRESSION_FAILING\x10t*f\n" +
 	"\bSeverity\x12\x18\n" +
 	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSEVERITY_NOTICE\x10\x01\x12\x14\n" +

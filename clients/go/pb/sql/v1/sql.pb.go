@@ -717,7 +717,9 @@ type GetRowsResponse struct {
 	// Empty if this is the last page.
 	NextPageToken []byte `protobuf:"bytes,5,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// What the reader should know, such as why the view is paused.
-	Notes         []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
+	// What the rows lack. `notes` has the same as text.
+	Omissions     *Omissions `protobuf:"bytes,7,opt,name=omissions,proto3" json:"omissions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -794,6 +796,114 @@ func (x *GetRowsResponse) GetNotes() []string {
 	return nil
 }
 
+func (x *GetRowsResponse) GetOmissions() *Omissions {
+	if x != nil {
+		return x.Omissions
+	}
+	return nil
+}
+
+// What the result of a stored query lacks, also through the materialized views that it reads.
+type Omissions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of events that were skipped.
+	Skipped uint64 `protobuf:"varint,1,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	// The positions of the latest 10 of them, ascending.
+	SkippedPositions []uint64 `protobuf:"varint,2,rep,packed,name=skipped_positions,json=skippedPositions,proto3" json:"skipped_positions,omitempty"`
+	// The number of events that were dropped as late.
+	Late uint64 `protobuf:"varint,3,opt,name=late,proto3" json:"late,omitempty"`
+	// How often an expression has failed, and given NULL, on the rows that are still in the input.
+	Failed uint64 `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Whether rows wait for the watermark, such as those of a window that has not ended.
+	OpenWindows bool `protobuf:"varint,5,opt,name=open_windows,json=openWindows,proto3" json:"open_windows,omitempty"`
+	// With `open_windows`: the stream of the partition that holds the watermark furthest back, if one
+	// is behind the others and the caller may read it.
+	SlowestPartition string `protobuf:"bytes,6,opt,name=slowest_partition,json=slowestPartition,proto3" json:"slowest_partition,omitempty"`
+	// With 'on-trimmed' = 'skip': the last position that was removed before it was read; otherwise 0.
+	TrimmedPosition uint64 `protobuf:"varint,7,opt,name=trimmed_position,json=trimmedPosition,proto3" json:"trimmed_position,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Omissions) Reset() {
+	*x = Omissions{}
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Omissions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Omissions) ProtoMessage() {}
+
+func (x *Omissions) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Omissions.ProtoReflect.Descriptor instead.
+func (*Omissions) Descriptor() ([]byte, []int) {
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Omissions) GetSkipped() uint64 {
+	if x != nil {
+		return x.Skipped
+	}
+	return 0
+}
+
+func (x *Omissions) GetSkippedPositions() []uint64 {
+	if x != nil {
+		return x.SkippedPositions
+	}
+	return nil
+}
+
+func (x *Omissions) GetLate() uint64 {
+	if x != nil {
+		return x.Late
+	}
+	return 0
+}
+
+func (x *Omissions) GetFailed() uint64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *Omissions) GetOpenWindows() bool {
+	if x != nil {
+		return x.OpenWindows
+	}
+	return false
+}
+
+func (x *Omissions) GetSlowestPartition() string {
+	if x != nil {
+		return x.SlowestPartition
+	}
+	return ""
+}
+
+func (x *Omissions) GetTrimmedPosition() uint64 {
+	if x != nil {
+		return x.TrimmedPosition
+	}
+	return 0
+}
+
 // Temporary sources and views. The cluster does not keep them: the caller sends them with each statement.
 type Temporaries struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -805,7 +915,7 @@ type Temporaries struct {
 
 func (x *Temporaries) Reset() {
 	*x = Temporaries{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[5]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -817,7 +927,7 @@ func (x *Temporaries) String() string {
 func (*Temporaries) ProtoMessage() {}
 
 func (x *Temporaries) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[5]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -830,7 +940,7 @@ func (x *Temporaries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Temporaries.ProtoReflect.Descriptor instead.
 func (*Temporaries) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{5}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Temporaries) GetStatements() []string {
@@ -866,7 +976,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[6]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +988,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[6]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +1001,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{6}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ExecuteResponse) GetPart() isExecuteResponse_Part {
@@ -1043,7 +1153,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[7]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1165,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[7]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1178,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{7}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Header) GetColumns() []*Column {
@@ -1126,7 +1236,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[8]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1138,7 +1248,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[8]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1151,7 +1261,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{8}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Column) GetName() string {
@@ -1179,7 +1289,7 @@ type Rows struct {
 
 func (x *Rows) Reset() {
 	*x = Rows{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[9]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1301,7 @@ func (x *Rows) String() string {
 func (*Rows) ProtoMessage() {}
 
 func (x *Rows) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[9]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1314,7 @@ func (x *Rows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rows.ProtoReflect.Descriptor instead.
 func (*Rows) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{9}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Rows) GetRows() []*Row {
@@ -1227,7 +1337,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[10]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1349,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[10]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1362,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{10}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Row) GetKind() ChangeKind {
@@ -1280,7 +1390,7 @@ type LateEvents struct {
 
 func (x *LateEvents) Reset() {
 	*x = LateEvents{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[11]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1402,7 @@ func (x *LateEvents) String() string {
 func (*LateEvents) ProtoMessage() {}
 
 func (x *LateEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[11]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1415,7 @@ func (x *LateEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LateEvents.ProtoReflect.Descriptor instead.
 func (*LateEvents) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{11}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LateEvents) GetEvents() []*v1.RecordedEvent {
@@ -1324,9 +1434,9 @@ type Progress struct {
 	Watermark *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=watermark,proto3" json:"watermark,omitempty"`
 	// The number of events that the query has read.
 	Events uint64 `protobuf:"varint,3,opt,name=events,proto3" json:"events,omitempty"`
-	// How many of them were late.
+	// How many of them were late. A SELECT adds those of the materialized views that it reads.
 	Late uint64 `protobuf:"varint,4,opt,name=late,proto3" json:"late,omitempty"`
-	// How many of them were skipped.
+	// How many of them were skipped, in the same way.
 	Skipped uint64 `protobuf:"varint,5,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	// The number of changes of the result.
 	Rows uint64 `protobuf:"varint,6,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -1344,7 +1454,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[12]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1466,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[12]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1479,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{12}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Progress) GetPosition() uint64 {
@@ -1464,14 +1574,16 @@ type Definition struct {
 	// For a persistent query or materialized view: the version of SQL's semantics that created it. 0 means 1.
 	Semantics uint32 `protobuf:"varint,9,opt,name=semantics,proto3" json:"semantics,omitempty"`
 	// For a materialized view: the columns of its key, in order. With none, it has at most one row.
-	Key           []string `protobuf:"bytes,10,rep,name=key,proto3" json:"key,omitempty"`
+	Key []string `protobuf:"bytes,10,rep,name=key,proto3" json:"key,omitempty"`
+	// For a materialized view: whether no columns identify a row. `key` is then empty, with any number of rows.
+	HiddenKey     bool `protobuf:"varint,11,opt,name=hidden_key,json=hiddenKey,proto3" json:"hidden_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Definition) Reset() {
 	*x = Definition{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[13]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1595,7 @@ func (x *Definition) String() string {
 func (*Definition) ProtoMessage() {}
 
 func (x *Definition) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[13]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1608,7 @@ func (x *Definition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Definition.ProtoReflect.Descriptor instead.
 func (*Definition) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{13}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Definition) GetName() string {
@@ -1569,6 +1681,13 @@ func (x *Definition) GetKey() []string {
 	return nil
 }
 
+func (x *Definition) GetHiddenKey() bool {
+	if x != nil {
+		return x.HiddenKey
+	}
+	return false
+}
+
 // Requests a page of definitions.
 type ListDefinitionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1586,7 +1705,7 @@ type ListDefinitionsRequest struct {
 
 func (x *ListDefinitionsRequest) Reset() {
 	*x = ListDefinitionsRequest{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[14]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1717,7 @@ func (x *ListDefinitionsRequest) String() string {
 func (*ListDefinitionsRequest) ProtoMessage() {}
 
 func (x *ListDefinitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[14]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1730,7 @@ func (x *ListDefinitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDefinitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDefinitionsRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{14}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListDefinitionsRequest) GetKind() ObjectKind {
@@ -1655,7 +1774,7 @@ type ListDefinitionsResponse struct {
 
 func (x *ListDefinitionsResponse) Reset() {
 	*x = ListDefinitionsResponse{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[15]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1786,7 @@ func (x *ListDefinitionsResponse) String() string {
 func (*ListDefinitionsResponse) ProtoMessage() {}
 
 func (x *ListDefinitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[15]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1799,7 @@ func (x *ListDefinitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDefinitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDefinitionsResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{15}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListDefinitionsResponse) GetDefinitions() []*Definition {
@@ -1712,7 +1831,7 @@ type ListQueriesRequest struct {
 
 func (x *ListQueriesRequest) Reset() {
 	*x = ListQueriesRequest{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[16]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1724,7 +1843,7 @@ func (x *ListQueriesRequest) String() string {
 func (*ListQueriesRequest) ProtoMessage() {}
 
 func (x *ListQueriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[16]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1737,7 +1856,7 @@ func (x *ListQueriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueriesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueriesRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{16}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListQueriesRequest) GetPageSize() uint32 {
@@ -1776,7 +1895,7 @@ type ListQueriesResponse struct {
 
 func (x *ListQueriesResponse) Reset() {
 	*x = ListQueriesResponse{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[17]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1907,7 @@ func (x *ListQueriesResponse) String() string {
 func (*ListQueriesResponse) ProtoMessage() {}
 
 func (x *ListQueriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[17]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1920,7 @@ func (x *ListQueriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueriesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueriesResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{17}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListQueriesResponse) GetQueries() []*QueryStatus {
@@ -1844,7 +1963,7 @@ type QueryOptions struct {
 
 func (x *QueryOptions) Reset() {
 	*x = QueryOptions{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[18]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1975,7 @@ func (x *QueryOptions) String() string {
 func (*QueryOptions) ProtoMessage() {}
 
 func (x *QueryOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[18]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1988,7 @@ func (x *QueryOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryOptions.ProtoReflect.Descriptor instead.
 func (*QueryOptions) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{18}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *QueryOptions) GetMaxStateBytes() uint64 {
@@ -1931,14 +2050,16 @@ type QueryStatus struct {
 	// When it last committed; unset before the first commit.
 	CommitTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=commit_time,json=commitTime,proto3" json:"commit_time,omitempty"`
 	// Set for a materialized view, which has no `stream`.
-	View          *ViewStatus `protobuf:"bytes,11,opt,name=view,proto3" json:"view,omitempty"`
+	View *ViewStatus `protobuf:"bytes,11,opt,name=view,proto3" json:"view,omitempty"`
+	// What its result lacks.
+	Omissions     *Omissions `protobuf:"bytes,12,opt,name=omissions,proto3" json:"omissions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryStatus) Reset() {
 	*x = QueryStatus{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[19]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2071,7 @@ func (x *QueryStatus) String() string {
 func (*QueryStatus) ProtoMessage() {}
 
 func (x *QueryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[19]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2084,7 @@ func (x *QueryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStatus.ProtoReflect.Descriptor instead.
 func (*QueryStatus) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{19}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *QueryStatus) GetName() string {
@@ -2043,6 +2164,13 @@ func (x *QueryStatus) GetView() *ViewStatus {
 	return nil
 }
 
+func (x *QueryStatus) GetOmissions() *Omissions {
+	if x != nil {
+		return x.Omissions
+	}
+	return nil
+}
+
 // What only a materialized view has.
 type ViewStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2064,7 +2192,7 @@ type ViewStatus struct {
 
 func (x *ViewStatus) Reset() {
 	*x = ViewStatus{}
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[20]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2204,7 @@ func (x *ViewStatus) String() string {
 func (*ViewStatus) ProtoMessage() {}
 
 func (x *ViewStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_sql_v1_sql_proto_msgTypes[20]
+	mi := &file_quorate_sql_v1_sql_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2217,7 @@ func (x *ViewStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewStatus.ProtoReflect.Descriptor instead.
 func (*ViewStatus) Descriptor() ([]byte, []int) {
-	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{20}
+	return file_quorate_sql_v1_sql_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ViewStatus) GetRows() uint64 {
@@ -2179,14 +2307,23 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"\tpage_size\x18\x04 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x05 \x01(\fR\tpageToken\x12\x14\n" +
-	"\x05stale\x18\x06 \x01(\bR\x05staleJ\x04\b\x0f\x10\x10\"\xe8\x01\n" +
+	"\x05stale\x18\x06 \x01(\bR\x05staleJ\x04\b\x0f\x10\x10\"\xa1\x02\n" +
 	"\x0fGetRowsResponse\x120\n" +
 	"\acolumns\x18\x01 \x03(\v2\x16.quorate.sql.v1.ColumnR\acolumns\x12\x12\n" +
 	"\x04rows\x18\x02 \x03(\tR\x04rows\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\x04R\bposition\x125\n" +
 	"\blog_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\alogTime\x12&\n" +
 	"\x0fnext_page_token\x18\x05 \x01(\fR\rnextPageToken\x12\x14\n" +
-	"\x05notes\x18\x06 \x03(\tR\x05notes\"-\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\x127\n" +
+	"\tomissions\x18\a \x01(\v2\x19.quorate.sql.v1.OmissionsR\tomissions\"\xf9\x01\n" +
+	"\tOmissions\x12\x18\n" +
+	"\askipped\x18\x01 \x01(\x04R\askipped\x12+\n" +
+	"\x11skipped_positions\x18\x02 \x03(\x04R\x10skippedPositions\x12\x12\n" +
+	"\x04late\x18\x03 \x01(\x04R\x04late\x12\x16\n" +
+	"\x06failed\x18\x04 \x01(\x04R\x06failed\x12!\n" +
+	"\fopen_windows\x18\x05 \x01(\bR\vopenWindows\x12+\n" +
+	"\x11slowest_partition\x18\x06 \x01(\tR\x10slowestPartition\x12)\n" +
+	"\x10trimmed_position\x18\a \x01(\x04R\x0ftrimmedPosition\"-\n" +
 	"\vTemporaries\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +
@@ -2237,7 +2374,7 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"stateBytes\x12!\n" +
 	"\flast_skipped\x18\t \x01(\tR\vlastSkipped\x125\n" +
 	"\blog_time\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\alogTime\"\xc7\x02\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\alogTime\"\xe6\x02\n" +
 	"\n" +
 	"Definition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
@@ -2251,7 +2388,9 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"\vtemporaries\x18\b \x03(\tR\vtemporaries\x12\x1c\n" +
 	"\tsemantics\x18\t \x01(\rR\tsemantics\x12\x10\n" +
 	"\x03key\x18\n" +
-	" \x03(\tR\x03key\"\xa0\x01\n" +
+	" \x03(\tR\x03key\x12\x1d\n" +
+	"\n" +
+	"hidden_key\x18\v \x01(\bR\thiddenKey\"\xa0\x01\n" +
 	"\x16ListDefinitionsRequest\x12.\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1a.quorate.sql.v1.ObjectKindR\x04kind\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
@@ -2280,7 +2419,7 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"\x11_max_memory_bytesB\x0f\n" +
 	"\r_skip_trimmedB\x10\n" +
 	"\x0e_skip_positionB\x0f\n" +
-	"\r_skip_invalid\"\xc3\x03\n" +
+	"\r_skip_invalid\"\xfc\x03\n" +
 	"\vQueryStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1a.quorate.sql.v1.QueryStateR\x05state\x12\x16\n" +
@@ -2295,7 +2434,8 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"\vcommit_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"commitTime\x12.\n" +
-	"\x04view\x18\v \x01(\v2\x1a.quorate.sql.v1.ViewStatusR\x04view\"\xb7\x01\n" +
+	"\x04view\x18\v \x01(\v2\x1a.quorate.sql.v1.ViewStatusR\x04view\x127\n" +
+	"\tomissions\x18\f \x01(\v2\x19.quorate.sql.v1.OmissionsR\tomissions\"\xb7\x01\n" +
 	"\n" +
 	"ViewStatus\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
@@ -2345,7 +2485,7 @@ func file_quorate_sql_v1_sql_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_sql_v1_sql_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_quorate_sql_v1_sql_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_quorate_sql_v1_sql_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_quorate_sql_v1_sql_proto_goTypes = []any{
 	(ChangeKind)(0),                 // 0: quorate.sql.v1.ChangeKind
 	(ObjectKind)(0),                 // 1: quorate.sql.v1.ObjectKind
@@ -2355,73 +2495,76 @@ var file_quorate_sql_v1_sql_proto_goTypes = []any{
 	(*Value)(nil),                   // 5: quorate.sql.v1.Value
 	(*GetRowsRequest)(nil),          // 6: quorate.sql.v1.GetRowsRequest
 	(*GetRowsResponse)(nil),         // 7: quorate.sql.v1.GetRowsResponse
-	(*Temporaries)(nil),             // 8: quorate.sql.v1.Temporaries
-	(*ExecuteResponse)(nil),         // 9: quorate.sql.v1.ExecuteResponse
-	(*Header)(nil),                  // 10: quorate.sql.v1.Header
-	(*Column)(nil),                  // 11: quorate.sql.v1.Column
-	(*Rows)(nil),                    // 12: quorate.sql.v1.Rows
-	(*Row)(nil),                     // 13: quorate.sql.v1.Row
-	(*LateEvents)(nil),              // 14: quorate.sql.v1.LateEvents
-	(*Progress)(nil),                // 15: quorate.sql.v1.Progress
-	(*Definition)(nil),              // 16: quorate.sql.v1.Definition
-	(*ListDefinitionsRequest)(nil),  // 17: quorate.sql.v1.ListDefinitionsRequest
-	(*ListDefinitionsResponse)(nil), // 18: quorate.sql.v1.ListDefinitionsResponse
-	(*ListQueriesRequest)(nil),      // 19: quorate.sql.v1.ListQueriesRequest
-	(*ListQueriesResponse)(nil),     // 20: quorate.sql.v1.ListQueriesResponse
-	(*QueryOptions)(nil),            // 21: quorate.sql.v1.QueryOptions
-	(*QueryStatus)(nil),             // 22: quorate.sql.v1.QueryStatus
-	(*ViewStatus)(nil),              // 23: quorate.sql.v1.ViewStatus
-	nil,                             // 24: quorate.sql.v1.Header.TitlesEntry
-	(*timestamppb.Timestamp)(nil),   // 25: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 26: google.protobuf.Duration
-	(*v1.RecordedEvent)(nil),        // 27: quorate.event.v1.RecordedEvent
+	(*Omissions)(nil),               // 8: quorate.sql.v1.Omissions
+	(*Temporaries)(nil),             // 9: quorate.sql.v1.Temporaries
+	(*ExecuteResponse)(nil),         // 10: quorate.sql.v1.ExecuteResponse
+	(*Header)(nil),                  // 11: quorate.sql.v1.Header
+	(*Column)(nil),                  // 12: quorate.sql.v1.Column
+	(*Rows)(nil),                    // 13: quorate.sql.v1.Rows
+	(*Row)(nil),                     // 14: quorate.sql.v1.Row
+	(*LateEvents)(nil),              // 15: quorate.sql.v1.LateEvents
+	(*Progress)(nil),                // 16: quorate.sql.v1.Progress
+	(*Definition)(nil),              // 17: quorate.sql.v1.Definition
+	(*ListDefinitionsRequest)(nil),  // 18: quorate.sql.v1.ListDefinitionsRequest
+	(*ListDefinitionsResponse)(nil), // 19: quorate.sql.v1.ListDefinitionsResponse
+	(*ListQueriesRequest)(nil),      // 20: quorate.sql.v1.ListQueriesRequest
+	(*ListQueriesResponse)(nil),     // 21: quorate.sql.v1.ListQueriesResponse
+	(*QueryOptions)(nil),            // 22: quorate.sql.v1.QueryOptions
+	(*QueryStatus)(nil),             // 23: quorate.sql.v1.QueryStatus
+	(*ViewStatus)(nil),              // 24: quorate.sql.v1.ViewStatus
+	nil,                             // 25: quorate.sql.v1.Header.TitlesEntry
+	(*timestamppb.Timestamp)(nil),   // 26: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 27: google.protobuf.Duration
+	(*v1.RecordedEvent)(nil),        // 28: quorate.event.v1.RecordedEvent
 }
 var file_quorate_sql_v1_sql_proto_depIdxs = []int32{
-	8,  // 0: quorate.sql.v1.ExecuteRequest.temporaries:type_name -> quorate.sql.v1.Temporaries
+	9,  // 0: quorate.sql.v1.ExecuteRequest.temporaries:type_name -> quorate.sql.v1.Temporaries
 	4,  // 1: quorate.sql.v1.ExecuteRequest.parameters:type_name -> quorate.sql.v1.Parameter
 	5,  // 2: quorate.sql.v1.Parameter.value:type_name -> quorate.sql.v1.Value
-	25, // 3: quorate.sql.v1.Value.timestamp_value:type_name -> google.protobuf.Timestamp
-	26, // 4: quorate.sql.v1.Value.interval_value:type_name -> google.protobuf.Duration
+	26, // 3: quorate.sql.v1.Value.timestamp_value:type_name -> google.protobuf.Timestamp
+	27, // 4: quorate.sql.v1.Value.interval_value:type_name -> google.protobuf.Duration
 	5,  // 5: quorate.sql.v1.GetRowsRequest.key:type_name -> quorate.sql.v1.Value
-	11, // 6: quorate.sql.v1.GetRowsResponse.columns:type_name -> quorate.sql.v1.Column
-	25, // 7: quorate.sql.v1.GetRowsResponse.log_time:type_name -> google.protobuf.Timestamp
-	10, // 8: quorate.sql.v1.ExecuteResponse.header:type_name -> quorate.sql.v1.Header
-	12, // 9: quorate.sql.v1.ExecuteResponse.rows:type_name -> quorate.sql.v1.Rows
-	14, // 10: quorate.sql.v1.ExecuteResponse.late:type_name -> quorate.sql.v1.LateEvents
-	15, // 11: quorate.sql.v1.ExecuteResponse.progress:type_name -> quorate.sql.v1.Progress
-	8,  // 12: quorate.sql.v1.ExecuteResponse.temporaries:type_name -> quorate.sql.v1.Temporaries
-	11, // 13: quorate.sql.v1.Header.columns:type_name -> quorate.sql.v1.Column
-	24, // 14: quorate.sql.v1.Header.titles:type_name -> quorate.sql.v1.Header.TitlesEntry
-	13, // 15: quorate.sql.v1.Rows.rows:type_name -> quorate.sql.v1.Row
-	0,  // 16: quorate.sql.v1.Row.kind:type_name -> quorate.sql.v1.ChangeKind
-	27, // 17: quorate.sql.v1.LateEvents.events:type_name -> quorate.event.v1.RecordedEvent
-	25, // 18: quorate.sql.v1.Progress.watermark:type_name -> google.protobuf.Timestamp
-	25, // 19: quorate.sql.v1.Progress.log_time:type_name -> google.protobuf.Timestamp
-	1,  // 20: quorate.sql.v1.Definition.kind:type_name -> quorate.sql.v1.ObjectKind
-	11, // 21: quorate.sql.v1.Definition.columns:type_name -> quorate.sql.v1.Column
-	25, // 22: quorate.sql.v1.Definition.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 23: quorate.sql.v1.ListDefinitionsRequest.kind:type_name -> quorate.sql.v1.ObjectKind
-	16, // 24: quorate.sql.v1.ListDefinitionsResponse.definitions:type_name -> quorate.sql.v1.Definition
-	22, // 25: quorate.sql.v1.ListQueriesResponse.queries:type_name -> quorate.sql.v1.QueryStatus
-	2,  // 26: quorate.sql.v1.QueryStatus.state:type_name -> quorate.sql.v1.QueryState
-	21, // 27: quorate.sql.v1.QueryStatus.options:type_name -> quorate.sql.v1.QueryOptions
-	15, // 28: quorate.sql.v1.QueryStatus.progress:type_name -> quorate.sql.v1.Progress
-	25, // 29: quorate.sql.v1.QueryStatus.commit_time:type_name -> google.protobuf.Timestamp
-	23, // 30: quorate.sql.v1.QueryStatus.view:type_name -> quorate.sql.v1.ViewStatus
-	26, // 31: quorate.sql.v1.ViewStatus.lag:type_name -> google.protobuf.Duration
-	3,  // 32: quorate.sql.v1.SqlService.Execute:input_type -> quorate.sql.v1.ExecuteRequest
-	17, // 33: quorate.sql.v1.SqlService.ListDefinitions:input_type -> quorate.sql.v1.ListDefinitionsRequest
-	19, // 34: quorate.sql.v1.SqlService.ListQueries:input_type -> quorate.sql.v1.ListQueriesRequest
-	6,  // 35: quorate.sql.v1.SqlService.GetRows:input_type -> quorate.sql.v1.GetRowsRequest
-	9,  // 36: quorate.sql.v1.SqlService.Execute:output_type -> quorate.sql.v1.ExecuteResponse
-	18, // 37: quorate.sql.v1.SqlService.ListDefinitions:output_type -> quorate.sql.v1.ListDefinitionsResponse
-	20, // 38: quorate.sql.v1.SqlService.ListQueries:output_type -> quorate.sql.v1.ListQueriesResponse
-	7,  // 39: quorate.sql.v1.SqlService.GetRows:output_type -> quorate.sql.v1.GetRowsResponse
-	36, // [36:40] is the sub-list for method output_type
-	32, // [32:36] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	12, // 6: quorate.sql.v1.GetRowsResponse.columns:type_name -> quorate.sql.v1.Column
+	26, // 7: quorate.sql.v1.GetRowsResponse.log_time:type_name -> google.protobuf.Timestamp
+	8,  // 8: quorate.sql.v1.GetRowsResponse.omissions:type_name -> quorate.sql.v1.Omissions
+	11, // 9: quorate.sql.v1.ExecuteResponse.header:type_name -> quorate.sql.v1.Header
+	13, // 10: quorate.sql.v1.ExecuteResponse.rows:type_name -> quorate.sql.v1.Rows
+	15, // 11: quorate.sql.v1.ExecuteResponse.late:type_name -> quorate.sql.v1.LateEvents
+	16, // 12: quorate.sql.v1.ExecuteResponse.progress:type_name -> quorate.sql.v1.Progress
+	9,  // 13: quorate.sql.v1.ExecuteResponse.temporaries:type_name -> quorate.sql.v1.Temporaries
+	12, // 14: quorate.sql.v1.Header.columns:type_name -> quorate.sql.v1.Column
+	25, // 15: quorate.sql.v1.Header.titles:type_name -> quorate.sql.v1.Header.TitlesEntry
+	14, // 16: quorate.sql.v1.Rows.rows:type_name -> quorate.sql.v1.Row
+	0,  // 17: quorate.sql.v1.Row.kind:type_name -> quorate.sql.v1.ChangeKind
+	28, // 18: quorate.sql.v1.LateEvents.events:type_name -> quorate.event.v1.RecordedEvent
+	26, // 19: quorate.sql.v1.Progress.watermark:type_name -> google.protobuf.Timestamp
+	26, // 20: quorate.sql.v1.Progress.log_time:type_name -> google.protobuf.Timestamp
+	1,  // 21: quorate.sql.v1.Definition.kind:type_name -> quorate.sql.v1.ObjectKind
+	12, // 22: quorate.sql.v1.Definition.columns:type_name -> quorate.sql.v1.Column
+	26, // 23: quorate.sql.v1.Definition.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 24: quorate.sql.v1.ListDefinitionsRequest.kind:type_name -> quorate.sql.v1.ObjectKind
+	17, // 25: quorate.sql.v1.ListDefinitionsResponse.definitions:type_name -> quorate.sql.v1.Definition
+	23, // 26: quorate.sql.v1.ListQueriesResponse.queries:type_name -> quorate.sql.v1.QueryStatus
+	2,  // 27: quorate.sql.v1.QueryStatus.state:type_name -> quorate.sql.v1.QueryState
+	22, // 28: quorate.sql.v1.QueryStatus.options:type_name -> quorate.sql.v1.QueryOptions
+	16, // 29: quorate.sql.v1.QueryStatus.progress:type_name -> quorate.sql.v1.Progress
+	26, // 30: quorate.sql.v1.QueryStatus.commit_time:type_name -> google.protobuf.Timestamp
+	24, // 31: quorate.sql.v1.QueryStatus.view:type_name -> quorate.sql.v1.ViewStatus
+	8,  // 32: quorate.sql.v1.QueryStatus.omissions:type_name -> quorate.sql.v1.Omissions
+	27, // 33: quorate.sql.v1.ViewStatus.lag:type_name -> google.protobuf.Duration
+	3,  // 34: quorate.sql.v1.SqlService.Execute:input_type -> quorate.sql.v1.ExecuteRequest
+	18, // 35: quorate.sql.v1.SqlService.ListDefinitions:input_type -> quorate.sql.v1.ListDefinitionsRequest
+	20, // 36: quorate.sql.v1.SqlService.ListQueries:input_type -> quorate.sql.v1.ListQueriesRequest
+	6,  // 37: quorate.sql.v1.SqlService.GetRows:input_type -> quorate.sql.v1.GetRowsRequest
+	10, // 38: quorate.sql.v1.SqlService.Execute:output_type -> quorate.sql.v1.ExecuteResponse
+	19, // 39: quorate.sql.v1.SqlService.ListDefinitions:output_type -> quorate.sql.v1.ListDefinitionsResponse
+	21, // 40: quorate.sql.v1.SqlService.ListQueries:output_type -> quorate.sql.v1.ListQueriesResponse
+	7,  // 41: quorate.sql.v1.SqlService.GetRows:output_type -> quorate.sql.v1.GetRowsResponse
+	38, // [38:42] is the sub-list for method output_type
+	34, // [34:38] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_quorate_sql_v1_sql_proto_init() }
@@ -2442,7 +2585,7 @@ func file_quorate_sql_v1_sql_proto_init() {
 		(*Value_TimeValue)(nil),
 		(*Value_UntypedValue)(nil),
 	}
-	file_quorate_sql_v1_sql_proto_msgTypes[6].OneofWrappers = []any{
+	file_quorate_sql_v1_sql_proto_msgTypes[7].OneofWrappers = []any{
 		(*ExecuteResponse_Header)(nil),
 		(*ExecuteResponse_Rows)(nil),
 		(*ExecuteResponse_Late)(nil),
@@ -2450,14 +2593,14 @@ func file_quorate_sql_v1_sql_proto_init() {
 		(*ExecuteResponse_Message)(nil),
 		(*ExecuteResponse_Text)(nil),
 	}
-	file_quorate_sql_v1_sql_proto_msgTypes[18].OneofWrappers = []any{}
+	file_quorate_sql_v1_sql_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_sql_v1_sql_proto_rawDesc), len(file_quorate_sql_v1_sql_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

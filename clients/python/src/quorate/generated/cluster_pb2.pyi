@@ -236,6 +236,8 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     """A member of a shard set cannot load shards."""
     PROBLEM_CODE_GROUP_MISSED_EVENTS: _ProblemCode.ValueType  # 115
     """In the last hour, events were removed before a consumer group had settled them."""
+    PROBLEM_CODE_VIEW_EXPRESSION_FAILING: _ProblemCode.ValueType  # 116
+    """An expression of a materialized view fails, and gives NULL."""
 
 class ProblemCode(_ProblemCode, metaclass=_ProblemCodeEnumTypeWrapper):
     """The kind of a problem. Its name in lower case and without the prefix, such as `node_down`, never changes.
@@ -342,6 +344,8 @@ PROBLEM_CODE_SHARD_LOAD_FAILING: ProblemCode.ValueType  # 114
 """A member of a shard set cannot load shards."""
 PROBLEM_CODE_GROUP_MISSED_EVENTS: ProblemCode.ValueType  # 115
 """In the last hour, events were removed before a consumer group had settled them."""
+PROBLEM_CODE_VIEW_EXPRESSION_FAILING: ProblemCode.ValueType  # 116
+"""An expression of a materialized view fails, and gives NULL."""
 global___ProblemCode = ProblemCode
 
 class _Severity:

@@ -44,6 +44,7 @@ class Topic(google.protobuf.message.Message):
     CONFIGS_FIELD_NUMBER: builtins.int
     ID_FIELD_NUMBER: builtins.int
     GROWN_FIELD_NUMBER: builtins.int
+    CREATED_AFTER_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name: an optional `NAMESPACE/`, then 1 to 249 of `A-Za-z0-9._-`."""
     id: builtins.bytes
@@ -60,6 +61,10 @@ class Topic(google.protobuf.message.Message):
     def configs(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
         """The settings that were given for it. The limits of its streams override those that they express."""
 
+    @property
+    def created_after(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """For each partition, the last position of the log when it was created. A missing one is 0."""
+
     def __init__(
         self,
         *,
@@ -68,8 +73,9 @@ class Topic(google.protobuf.message.Message):
         configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
         id: builtins.bytes = ...,
         grown: builtins.bool = ...,
+        created_after: collections.abc.Iterable[builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bases", b"bases", "configs", b"configs", "grown", b"grown", "id", b"id", "name", b"name"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bases", b"bases", "configs", b"configs", "created_after", b"created_after", "grown", b"grown", "id", b"id", "name", b"name"]) -> None: ...
 
 global___Topic = Topic
 

@@ -311,6 +311,7 @@ class GetRowsResponse(google.protobuf.message.Message):
     LOG_TIME_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     NOTES_FIELD_NUMBER: builtins.int
+    OMISSIONS_FIELD_NUMBER: builtins.int
     position: builtins.int
     """The rows are the result of the events up to and including this position."""
     next_page_token: builtins.bytes
@@ -331,6 +332,10 @@ class GetRowsResponse(google.protobuf.message.Message):
     def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """What the reader should know, such as why the view is paused."""
 
+    @property
+    def omissions(self) -> global___Omissions:
+        """What the rows lack. `notes` has the same as text."""
+
     def __init__(
         self,
         *,
@@ -340,11 +345,58 @@ class GetRowsResponse(google.protobuf.message.Message):
         log_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         next_page_token: builtins.bytes = ...,
         notes: collections.abc.Iterable[builtins.str] | None = ...,
+        omissions: global___Omissions | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["log_time", b"log_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "log_time", b"log_time", "next_page_token", b"next_page_token", "notes", b"notes", "position", b"position", "rows", b"rows"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["log_time", b"log_time", "omissions", b"omissions"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "log_time", b"log_time", "next_page_token", b"next_page_token", "notes", b"notes", "omissions", b"omissions", "position", b"position", "rows", b"rows"]) -> None: ...
 
 global___GetRowsResponse = GetRowsResponse
+
+@typing.final
+class Omissions(google.protobuf.message.Message):
+    """What the result of a stored query lacks, also through the materialized views that it reads."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SKIPPED_FIELD_NUMBER: builtins.int
+    SKIPPED_POSITIONS_FIELD_NUMBER: builtins.int
+    LATE_FIELD_NUMBER: builtins.int
+    FAILED_FIELD_NUMBER: builtins.int
+    OPEN_WINDOWS_FIELD_NUMBER: builtins.int
+    SLOWEST_PARTITION_FIELD_NUMBER: builtins.int
+    TRIMMED_POSITION_FIELD_NUMBER: builtins.int
+    skipped: builtins.int
+    """The number of events that were skipped."""
+    late: builtins.int
+    """The number of events that were dropped as late."""
+    failed: builtins.int
+    """How often an expression has failed, and given NULL, on the rows that are still in the input."""
+    open_windows: builtins.bool
+    """Whether rows wait for the watermark, such as those of a window that has not ended."""
+    slowest_partition: builtins.str
+    """With `open_windows`: the stream of the partition that holds the watermark furthest back, if one
+    is behind the others and the caller may read it.
+    """
+    trimmed_position: builtins.int
+    """With 'on-trimmed' = 'skip': the last position that was removed before it was read; otherwise 0."""
+    @property
+    def skipped_positions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The positions of the latest 10 of them, ascending."""
+
+    def __init__(
+        self,
+        *,
+        skipped: builtins.int = ...,
+        skipped_positions: collections.abc.Iterable[builtins.int] | None = ...,
+        late: builtins.int = ...,
+        failed: builtins.int = ...,
+        open_windows: builtins.bool = ...,
+        slowest_partition: builtins.str = ...,
+        trimmed_position: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["failed", b"failed", "late", b"late", "open_windows", b"open_windows", "skipped", b"skipped", "skipped_positions", b"skipped_positions", "slowest_partition", b"slowest_partition", "trimmed_position", b"trimmed_position"]) -> None: ...
+
+global___Omissions = Omissions
 
 @typing.final
 class Temporaries(google.protobuf.message.Message):
@@ -597,9 +649,9 @@ class Progress(google.protobuf.message.Message):
     events: builtins.int
     """The number of events that the query has read."""
     late: builtins.int
-    """How many of them were late."""
+    """How many of them were late. A SELECT adds those of the materialized views that it reads."""
     skipped: builtins.int
-    """How many of them were skipped."""
+    """How many of them were skipped, in the same way."""
     rows: builtins.int
     """The number of changes of the result."""
     caught_up: builtins.bool
@@ -651,6 +703,7 @@ class Definition(google.protobuf.message.Message):
     TEMPORARIES_FIELD_NUMBER: builtins.int
     SEMANTICS_FIELD_NUMBER: builtins.int
     KEY_FIELD_NUMBER: builtins.int
+    HIDDEN_KEY_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name; 1 to 512 bytes."""
     kind: global___ObjectKind.ValueType
@@ -661,6 +714,8 @@ class Definition(google.protobuf.message.Message):
     """Distinguishes it from earlier objects with this name."""
     semantics: builtins.int
     """For a persistent query or materialized view: the version of SQL's semantics that created it. 0 means 1."""
+    hidden_key: builtins.bool
+    """For a materialized view: whether no columns identify a row. `key` is then empty, with any number of rows."""
     @property
     def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
         """Its columns, in order."""
@@ -694,9 +749,10 @@ class Definition(google.protobuf.message.Message):
         temporaries: collections.abc.Iterable[builtins.str] | None = ...,
         semantics: builtins.int = ...,
         key: collections.abc.Iterable[builtins.str] | None = ...,
+        hidden_key: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["create_time", b"create_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "id", b"id", "key", b"key", "kind", b"kind", "name", b"name", "semantics", b"semantics", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "hidden_key", b"hidden_key", "id", b"id", "key", b"key", "kind", b"kind", "name", b"name", "semantics", b"semantics", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
 
 global___Definition = Definition
 
@@ -870,6 +926,7 @@ class QueryStatus(google.protobuf.message.Message):
     CHECKPOINT_BYTES_FIELD_NUMBER: builtins.int
     COMMIT_TIME_FIELD_NUMBER: builtins.int
     VIEW_FIELD_NUMBER: builtins.int
+    OMISSIONS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name."""
     state: global___QueryState.ValueType
@@ -900,6 +957,10 @@ class QueryStatus(google.protobuf.message.Message):
     def view(self) -> global___ViewStatus:
         """Set for a materialized view, which has no `stream`."""
 
+    @property
+    def omissions(self) -> global___Omissions:
+        """What its result lacks."""
+
     def __init__(
         self,
         *,
@@ -914,9 +975,10 @@ class QueryStatus(google.protobuf.message.Message):
         checkpoint_bytes: builtins.int = ...,
         commit_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         view: global___ViewStatus | None = ...,
+        omissions: global___Omissions | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["commit_time", b"commit_time", "options", b"options", "progress", b"progress", "view", b"view"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream", "view", b"view"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["commit_time", b"commit_time", "omissions", b"omissions", "options", b"options", "progress", b"progress", "view", b"view"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "omissions", b"omissions", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream", "view", b"view"]) -> None: ...
 
 global___QueryStatus = QueryStatus
 

@@ -58,6 +58,9 @@ pub(crate) struct Sale {
     pub(crate) v: Option<u64>,
     #[serde(default)]
     pub(crate) ts: u64,
+    /// Whether a further event of the same append follows.
+    #[serde(default)]
+    pub(crate) more: bool,
 }
 
 /// The type of an event, with `k` and `v`.
@@ -94,7 +97,7 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
         let complete = progress.caught_up;
         match query.name.as_str() {
             "totals" => {
-                compare(view, "totals", totals(sales), complete)?;
+                compare(view, "totals", totals(&input[..read]), complete)?;
                 for (event, Sale { k, .. }) in self::read(view, "totals") {
                     let key = format!(r#"{{"k":{k}}}"#);
                     if event.key.as_deref() != Some(key.as_bytes()) {
@@ -122,6 +125,10 @@ fn check_views(view: &View, input: &[(RecordedEvent, Sale)]) -> Result<bool, Bro
         let state = view.view_state(definition.id).expect(READABLE);
         let Some(state) = state.filter(|state| state.is_ready) else { continue };
         let read = input.partition_point(|(event, _)| event.position <= state.position);
+        if input[..read].last().is_some_and(|(_, sale)| sale.more) {
+            let message = format!("{} is at {}, inside an append", definition.name, state.position);
+            return Err(Broken::new("query-exactly-once", message));
+        }
         let mut sums = BTreeMap::new();
         for (k, v) in input[..read].iter().filter_map(|(_, sale)| Some((sale.k, sale.v?))) {
             *sums.entry(k).or_insert(0) += v;
@@ -170,17 +177,21 @@ fn compare(
     }
 }
 
-fn totals(sales: impl Iterator<Item = Sale>) -> Vec<Vec<Line<'static>>> {
+/// The net changes of each append.
+fn totals(input: &[(RecordedEvent, Sale)]) -> Vec<Vec<Line<'static>>> {
     let mut sums = BTreeMap::new();
-    let mut lines = Vec::new();
-    for Sale { k, v, .. } in sales {
-        let sum = sums.get(&k).unwrap_or(&0) + v.unwrap_or(0);
-        match sums.insert(k, sum) {
-            None => lines.push(("INSERT", k, v)),
-            Some(_) => lines.push(("UPDATE_AFTER", k, Some(sum))),
+    let mut steps = Vec::new();
+    for append in input.split_inclusive(|(_, sale)| !sale.more) {
+        let before = sums.clone();
+        for (k, v) in append.iter().filter_map(|(_, sale)| Some((sale.k, sale.v?))) {
+            *sums.entry(k).or_insert(0) += v;
         }
+        let changed = sums.iter().filter(|(k, sum)| before.get(k) != Some(sum));
+        let kind = |k| if before.contains_key(k) { "UPDATE_AFTER" } else { "INSERT" };
+        steps.push(Vec::from_iter(changed.map(|(k, sum)| (kind(k), *k, Some(*sum)))));
     }
-    lines.into_iter().map(|line| vec![line]).collect()
+    steps.retain(|step| !step.is_empty());
+    steps
 }
 
 /// The results of the closed windows, and the late events.
@@ -190,7 +201,7 @@ fn windows(
     let mut sums: BTreeMap<u64, BTreeMap<u64, u64>> = BTreeMap::new();
     let mut watermark = 0;
     let mut late = Vec::new();
-    for Sale { k, v, ts } in sales {
+    for Sale { k, v, ts, .. } in sales {
         let last = ts - ts % 2_000 + 1_999;
         if last <= watermark {
             late.push(vec![("Sold", k, v)]);

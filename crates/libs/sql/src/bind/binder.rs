@@ -19,9 +19,11 @@ use crate::pace::Pace;
 use crate::parse::query::{Alias, Item, Join, Query, Select, SetOperator, Subquery, Table, Term};
 use crate::parse::statement::{Definition, Syntax, parse};
 use crate::parse::{MAX_TOKENS, hints};
-use crate::plan::{self, Step};
+use crate::plan::Step;
+use crate::query;
 use crate::rewrite::order::reorder;
 use crate::rewrite::roles::UNLIMITED;
+use crate::source::Origin;
 
 /// Queries, views and joins in parentheses inside each other.
 const MAX_DEPTH: usize = 16;
@@ -32,8 +34,8 @@ const MAX_NOTED_HINTS: usize = 8;
 pub(super) struct Binder<'a> {
     definitions: &'a BTreeMap<String, String>,
     pub(super) views: Option<&'a BTreeMap<String, StoredView>>,
-    /// The sources that have implicit times.
-    timed: &'a [String],
+    /// The metadata that each source has without a declaration.
+    offered: &'a [(&'a str, Origin)],
     /// The definitions that were used, each after those that it uses.
     used: Vec<(String, Relation)>,
     /// The visible names of WITH, the innermost last.
@@ -49,7 +51,7 @@ pub(super) struct Binder<'a> {
 impl<'a> Binder<'a> {
     pub(super) fn new(
         definitions: &'a BTreeMap<String, String>,
-        timed: &'a [String],
+        offered: &'a [(&'a str, Origin)],
         pace: &Pace,
         now: Option<i64>,
     ) -> Self {
@@ -59,7 +61,7 @@ impl<'a> Binder<'a> {
         Self {
             definitions,
             views: None,
-            timed,
+            offered,
             used: Vec::new(),
             with: Vec::new(),
             budget,
@@ -96,7 +98,7 @@ impl<'a> Binder<'a> {
         query: &Query,
         continuous: bool,
         text: &str,
-    ) -> Result<plan::Query> {
+    ) -> Result<query::Query> {
         self.budget.ends = !continuous;
         let (relation, table) = if continuous {
             (self.query(query)?, None)
@@ -128,7 +130,7 @@ impl<'a> Binder<'a> {
             .chain(now::note(&plan, &self.budget))
             .collect();
         let since = query.since.as_deref().map(|time| now::since(time, &mut self.budget));
-        Ok(plan::Query {
+        Ok(query::Query {
             key: if continuous { plan.key() } else { None },
             key_is_declared: false,
             is_materialized: false,
@@ -158,8 +160,7 @@ impl<'a> Binder<'a> {
     fn definition(&mut self, alias: &Alias, definition: &Definition) -> Result<Relation> {
         let mut relation = match definition {
             Definition::Source(schema, selection) => {
-                let has_times = self.timed.contains(&alias.name.value);
-                source::source(&alias.name, schema, selection, has_times, &mut self.budget)?
+                source::source(&alias.name, schema, selection, self.offered, &mut self.budget)?
             }
             Definition::View(query) => self.query(query)?,
         };
@@ -243,7 +244,7 @@ impl<'a> Binder<'a> {
         &mut self,
         query: &Query,
         around: Option<&Outer<'_>>,
-    ) -> Result<(Selected, plan::Table)> {
+    ) -> Result<(Selected, query::Table)> {
         let around =
             around.map(|outer| Outer { keyed: outer.keyed || query.limit.is_some(), ..*outer });
         self.nested(query.span, |binder| {
@@ -259,7 +260,7 @@ impl<'a> Binder<'a> {
             let Query { order, offset, limit, .. } = query;
             let table = |mut selected: Selected| {
                 let order = std::mem::take(&mut selected.order);
-                (selected, plan::Table { order, offset: *offset, limit: *limit })
+                (selected, query::Table { order, offset: *offset, limit: *limit })
             };
             let bound = match &query.terms[..] {
                 [(_, Term::Query(inner), _)]

@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Span;
 
 use super::binder::Binder;
 use super::materialized::{materialize, remark};
-use crate::error::{START, SqlError, fail};
+use crate::error::{START, SqlError, SqlErrorKind, fail};
 use crate::expr::{AGGREGATES, Argument, Parameters, WINDOW_FUNCTIONS, function_names};
 use crate::lookup::StoredView;
 use crate::pace::Pace;
@@ -15,8 +15,8 @@ use crate::parse::statement::{
     Insert, Materialized, Object, Options, Syntax, covered, is_stored, parse_with,
 };
 use crate::parse::{KEYWORDS, RESERVED, query as syntax};
-use crate::plan::Query;
-use crate::source::Selection;
+use crate::query::Query;
+use crate::source::{METADATA, Selection};
 use crate::value::Column;
 
 /// A checked statement. Whether the name that it creates, drops or shows exists is not checked.
@@ -66,7 +66,7 @@ pub enum Statement {
         or_replace: bool,
         /// Distinct keys with their values, which are not checked.
         options: Vec<(String, String)>,
-        /// The query, which is continuous and has a key.
+        /// The query, which is continuous.
         query: Query,
         /// The sources and views that it reads, directly or through views that are not materialized.
         uses: Vec<String>,
@@ -118,7 +118,6 @@ pub enum Statement {
 pub struct Catalog {
     definitions: BTreeMap<String, String>,
     views: BTreeMap<String, StoredView>,
-    timed: Vec<String>,
     pace: Pace,
     now: Option<i64>,
     parameters: Parameters,
@@ -141,17 +140,26 @@ impl Catalog {
         self.parameters = Parameters::new(values);
     }
 
-    /// Gives these inferred sources the columns `event_time` and `record_time`, which `*` omits.
-    /// Returns whether that changes anything.
-    pub fn offer_times(&mut self, sources: &[String]) -> bool {
-        std::mem::replace(&mut self.timed, sources.to_vec()) != sources
-    }
-
-    fn binder(&self) -> Binder<'_> {
-        let mut binder = Binder::new(&self.definitions, &self.timed, &self.pace, self.now);
-        binder.budget.parameters = self.parameters.clone();
-        binder.views = Some(&self.views);
-        binder
+    /// Binds a statement. If it names an event's own field that no source declares, all sources get that
+    /// column, and it is bound again. So the plan has only the fields that the statement needs.
+    fn bind<T>(
+        &self,
+        bind: impl Fn(&mut Binder<'_>) -> Result<T, SqlError>,
+    ) -> Result<T, SqlError> {
+        let mut offered = Vec::new();
+        loop {
+            let mut binder = Binder::new(&self.definitions, &offered, &self.pace, self.now);
+            binder.budget.parameters = self.parameters.clone();
+            binder.views = Some(&self.views);
+            match bind(&mut binder) {
+                Err(SqlError { kind: SqlErrorKind::UnknownMetadata { index }, .. })
+                    if !offered.contains(&METADATA[usize::from(index)]) =>
+                {
+                    offered.push(METADATA[usize::from(index)])
+                }
+                bound => return bound,
+            }
+        }
     }
 
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
@@ -180,19 +188,19 @@ impl Catalog {
 
     /// Checks one statement, and changes nothing.
     pub fn statement(&self, sql: &str) -> Result<Statement, SqlError> {
-        let mut binder = self.binder();
         let (syntax, size) = parse_with(sql, Some(&self.parameters))?;
         Ok(match syntax {
             Syntax::Create { alias, if_not_exists, or_replace, temporary, definition } => {
-                let relation = binder.create(&alias, &definition, size)?;
+                let (relation, uses) = self.bind(|binder| {
+                    Ok((binder.create(&alias, &definition, size)?, binder.uses()))
+                })?;
                 let Ident { value: name, span, .. } = alias.name;
-                let uses = binder.uses();
                 if (or_replace || temporary) && !if_not_exists && uses.contains(&name) {
                     return fail(span, format!("`{name}` would read itself; choose another name"));
                 }
                 Statement::Create {
                     object: definition.object(),
-                    columns: relation.columns(),
+                    columns: relation.declared_columns(),
                     name,
                     if_not_exists,
                     or_replace,
@@ -230,7 +238,7 @@ impl Catalog {
             }
             Syntax::Set(inserts) => self.statement_set(&inserts, sql)?,
             Syntax::Select { query, continuous, explain } => {
-                let query = binder.outermost(&query, continuous, sql)?;
+                let query = self.bind(|binder| binder.outermost(&query, continuous, sql))?;
                 if explain { Statement::Explain(query) } else { Statement::Select(query) }
             }
             Syntax::Drop { object, name, if_exists, temporary } => {
@@ -300,7 +308,7 @@ impl Catalog {
         names: &[Ident],
         sql: &str,
     ) -> Result<Query, SqlError> {
-        let mut query = self.binder().outermost(query, true, sql)?;
+        let mut query = self.bind(|binder| binder.outermost(query, true, sql))?;
         let given = names.len();
         let needed = query.columns.len();
         for (at, name) in names.iter().enumerate() {
@@ -332,7 +340,7 @@ impl Catalog {
     pub fn query(&self, sql: &str) -> Result<Query, SqlError> {
         match parse_with(sql, Some(&self.parameters))?.0 {
             Syntax::Select { query, continuous, explain: false } => {
-                self.binder().outermost(&query, continuous, sql)
+                self.bind(|binder| binder.outermost(&query, continuous, sql))
             }
             // A later definition with the name of its stream must not stop a persistent query.
             Syntax::Insert(insert) => self.persistent(&insert, sql),
@@ -343,11 +351,14 @@ impl Catalog {
 
     /// The columns of a source or view, each with a remark such as its watermark.
     pub fn describe(&self, name: &str) -> Result<Vec<(Column, String)>, SqlError> {
-        let relation = self.binder().named(&Ident::with_span(START, name))?;
+        let relation = self.bind(|binder| binder.named(&Ident::with_span(START, name)))?;
         if let Some(view) = self.views.get(name)
             && !self.definitions.contains_key(name)
         {
-            let remarks = view.columns.iter().map(|(column, _)| remark(&view.key, column));
+            let remarks = view
+                .columns
+                .iter()
+                .map(|(column, _)| remark(view.key.as_deref().unwrap_or_default(), column));
             return Ok(relation.columns().into_iter().zip(remarks).collect());
         }
         Ok(relation.columns().into_iter().zip(super::source::remarks(&relation.plan)).collect())

@@ -1,4 +1,4 @@
-//! Gives the query of a materialized view its key, or refuses it with what to write instead.
+//! Gives the query of a materialized view its key. Without one, the engine gives each row a hidden key.
 
 use sqlparser::ast::Ident;
 
@@ -6,7 +6,7 @@ use super::relation::unknown;
 use crate::error::{Result, fail};
 use crate::expr::stored_type;
 use crate::parse::statement::Materialized;
-use crate::plan::{Plan, Query, Step};
+use crate::query::Query;
 use crate::value::{Column, Type};
 
 pub(super) fn materialize(mut query: Query, view: &Materialized) -> Result<Query> {
@@ -26,16 +26,10 @@ pub(super) fn materialize(mut query: Query, view: &Materialized) -> Result<Query
         }
     }
     if key.is_empty() {
-        let Some(derived) = query.key.take() else {
-            let advice = key_advice(&query.plan);
-            return fail(
-                *span,
-                format!("no columns of `{name}` are known to identify a row; {advice}"),
-            );
-        };
-        key = derived;
+        query.key.take_if(|derived| derived.iter().any(|&n| has_map(&query.columns[n].ty)));
     } else {
         query.key_is_declared = !query.plan.is_unique(&key);
+        query.key = Some(key.clone());
     }
     for (n, Column { name, ty }) in query.columns.iter().enumerate() {
         if key.contains(&n) && has_map(ty) {
@@ -52,35 +46,7 @@ pub(super) fn materialize(mut query: Query, view: &Materialized) -> Result<Query
             return fail(*span, message);
         }
     }
-    Ok(Query { key: Some(key), is_materialized: true, ..query })
-}
-
-/// How to give a result a key, by the last operator that makes its rows.
-fn key_advice(plan: &Plan) -> &'static str {
-    match &plan.step {
-        Step::Project(_) | Step::Filter(_) | Step::Slide(..) | Step::LogTime | Step::Stamp(_) => {
-            key_advice(&plan.inputs[0])
-        }
-        Step::Scan { .. } if !plan.updating => {
-            "each event of its source adds a row, and none replaces one, even with a PRIMARY KEY. \
-             For the latest row of each key, give the source WITH ('format' = 'upsert'), or add \
-             QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY PROCTIME() DESC) = 1; for totals, use \
-             GROUP BY; to keep each event, select a source's column `position BIGINT METADATA`"
-        }
-        // Grouping sets repeat each row with UNNEST, and need a declared key.
-        Step::Aggregate { .. } | Step::WindowAggregate { .. }
-            if !plan.operators().any(|below| matches!(below.step, Step::Unnest { .. })) =>
-        {
-            "select all columns of GROUP BY as they are"
-        }
-        _ => {
-            "select all keys of GROUP BY and of the tables that it reads, a top-N's partition and \
-             number, or a source's column `position BIGINT METADATA`, or declare them: \
-             CREATE MATERIALIZED VIEW name (PRIMARY KEY (column, ...)) AS ...; \
-             for ROLLUP, CUBE or GROUPING SETS, declare the keys and a column GROUPING(key, ...), \
-             and for a FULL JOIN, the keys of both sides, without rows in which they are NULL"
-        }
-    }
+    Ok(Query { is_materialized: true, ..query })
 }
 
 fn has_map(ty: &Type) -> bool {

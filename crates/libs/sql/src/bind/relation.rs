@@ -112,7 +112,7 @@ pub(super) struct Name {
     pub(super) column: String,
     /// USING has replaced the column, so that it needs the name of its table.
     pub(super) hidden: bool,
-    /// A hidden time of an inferred source. It is found if no other column has its name.
+    /// Hidden metadata that its source does not declare. It is found if no other column has its name.
     pub(super) implicit: bool,
     /// The text of the expression, if the query did not name the column.
     pub(super) title: Option<Arc<str>>,
@@ -154,6 +154,13 @@ impl Relation {
             Column { name, ty: ty.clone() }
         };
         self.names.iter().zip(&self.plan.columns).map(unique).collect()
+    }
+
+    /// The columns without the implicit ones, which are last.
+    pub(super) fn declared_columns(&self) -> Vec<Column> {
+        let mut columns = self.columns();
+        columns.truncate(self.names.iter().filter(|name| !name.implicit).count());
+        columns
     }
 
     pub(super) fn rename(&mut self, Alias { name: table, columns }: &Alias) -> Result<()> {
@@ -252,7 +259,11 @@ pub(super) fn unknown<'a, T>(
     }
     hint.extend(metadata);
     let message = format!("unknown {what} `{}`{hint}", name.value);
-    let kind = if what == "column" { SqlErrorKind::UnknownColumn } else { SqlErrorKind::Other };
+    let kind = match (0..).zip(METADATA).find(|(_, (key, _))| *key == name.value) {
+        _ if what != "column" => SqlErrorKind::Other,
+        Some((index, _)) => SqlErrorKind::UnknownMetadata { index },
+        None => SqlErrorKind::UnknownColumn,
+    };
     let is_column = matches!(what, "column" | "table or column");
     let unknown_column = if is_column { Some(name.value.as_str().into()) } else { None };
     Err(SqlError { unknown_column, kind, ..SqlError::at(name.span, message) })
@@ -284,14 +295,11 @@ fn list_candidates(mut candidates: Vec<&str>) -> String {
     format!("; expected one of `{}`{more}", candidates.join("`, `"))
 }
 
-/// How to declare the metadata of events that a name seems to mean.
+/// How to read the metadata of events that a name seems to mean.
 fn metadata_hint(name: &Ident) -> Option<String> {
     let near = suggest(&name.value, METADATA.map(|(key, _)| key));
-    let (key, origin) = METADATA.iter().find(|(key, _)| near.contains(&format!("`{key}`")))?;
-    Some(format!(
-        "; for the event's own, declare `{key} {} METADATA` in CREATE SOURCE",
-        origin.ty()
-    ))
+    let (key, _) = METADATA.iter().find(|(key, _)| near.contains(&format!("`{key}`")))?;
+    Some(format!("; for the event's own, select `{key}` directly from its source"))
 }
 
 /// The plan with a watermark that applies to the column `time`, as `operator` needs it. In a query that

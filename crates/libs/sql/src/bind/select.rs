@@ -15,7 +15,8 @@ use super::scope::{Deferred, Level, Located, Outer, Scope, Subplan, place, reloc
 use crate::error::{Result, SqlError, fail};
 use crate::expr::{Expr, position};
 use crate::parse::query::{Item, NamedWindow, Select};
-use crate::plan::{Frame, OverCall, SortKey, Step, Table};
+use crate::plan::{Frame, OverCall, SortKey, Step};
+use crate::query::Table;
 use crate::rewrite::roles::UNLIMITED;
 use crate::rewrite::scalar::{all_of, call, integer};
 use crate::value::Type;

@@ -14,16 +14,16 @@ use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::{MAX_DURATION, column};
 use crate::source::{
-    Binary, FORMATS, Field, Format, IMPLICIT, METADATA, Origin, Selection, Source, WatermarkRule,
+    Binary, FORMATS, Field, Format, METADATA, Origin, Selection, Source, WatermarkRule,
 };
 use crate::value::{Column, Type};
 
-/// `has_times` adds the [`IMPLICIT`] columns.
+/// `offered` is the metadata to add as implicit columns.
 pub(super) fn source(
     name: &Ident,
     schema: &Schema,
     selection: &Selection,
-    has_times: bool,
+    offered: &[(&str, Origin)],
     budget: &mut Budget,
 ) -> Result<Relation> {
     check_width(schema.columns.len(), name.span)?;
@@ -32,12 +32,12 @@ pub(super) fn source(
     row.plan.columns.extend(fields.iter().map(|field| field.column.clone()));
     row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
     let first_implicit = fields.len();
-    for (name, origin) in IMPLICIT {
-        if has_times && schema.columns.iter().all(|(other, _)| other.value != name) {
+    for &(name, origin) in offered {
+        if schema.columns.iter().all(|(other, _)| other.value != name) {
             let column = Column { name: name.into(), ty: origin.ty() };
             row.plan.columns.push(column.clone());
             row.names.push(Name { hidden: true, implicit: true, ..Name::new(name) });
-            fields.push(Field { column, origin, not_null: false });
+            fields.push(Field { is_implicit: true, ..Field::new(column, origin) });
         }
     }
     let implicit = first_implicit..fields.len();
@@ -128,7 +128,7 @@ fn declared_columns(schema: &Schema) -> Result<Declared<'_>> {
             }
         };
         let column = Column { name: name.value.clone(), ty: widened(schema, name, ty) };
-        fields.push(Field { column, origin, not_null });
+        fields.push(Field { not_null, ..Field::new(column, origin) });
     }
     Ok(Declared { fields, formulas })
 }
@@ -145,7 +145,7 @@ fn widened(schema: &Schema, name: &Ident, ty: &Type) -> Type {
 fn add_hidden(row: &mut Relation, fields: &mut Vec<Field>, column: Column, origin: Origin) {
     row.plan.columns.push(column.clone());
     row.names.push(Name { hidden: true, ..Name::new(&column.name) });
-    fields.push(Field { column, origin, not_null: false });
+    fields.push(Field::new(column, origin));
 }
 
 fn format(schema: &Schema) -> Result<Format> {

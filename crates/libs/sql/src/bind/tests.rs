@@ -115,8 +115,8 @@ fn a_query_can_be_planned_again_from_its_definitions() {
     assert_eq!(name, "out");
     assert_eq!(uses, ["a", "wa", "counts", "orders"]);
     let [first, second] = &query.selections()[..] else { panic!("one selection for each source") };
-    assert!(first.matches("a", "C") && second.matches("order-1", "B"));
-    assert!(!second.matches("order-1", "C"));
+    assert!(first.matches("a", None, "C") && second.matches("order-1", None, "B"));
+    assert!(!second.matches("order-1", None, "C"));
     let mut fresh = Catalog::default();
     query.definitions().iter().for_each(|sql| fresh.define(sql).unwrap());
     assert_eq!(fresh.query(sql).unwrap().plan, query.plan);

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::connect::{Message, is_placeholder, members, unchanged};
 use super::progress::DecodeError;
-use super::{Decoder, Event};
+use super::{Decoder, Event, unframed};
 use crate::source::{Field, Format, Origin, Source};
 use crate::value::{Column, Row, Type, Value};
 
@@ -110,8 +110,8 @@ impl ChangeDecoder {
             }
         };
         let data = match self.format {
-            Format::Upsert => Message::of_row(event.data, &self.fields),
-            _ => Message::plain(event.data),
+            Format::Upsert => Message::of_row(unframed(event.data), &self.fields),
+            _ => Message::plain(unframed(event.data)),
         };
         let change = if self.format == Format::Changes && event.key.is_none() {
             if event.data.is_empty() {
@@ -132,7 +132,7 @@ impl ChangeDecoder {
     }
 
     fn debezium(&self, event: &Event<'_>) -> Result<Changes, String> {
-        let message = Message::new(event.data);
+        let message = Message::new(unframed(event.data));
         let data = message.payload;
         // The tombstones of a table without a primary key have no key.
         if data == b"null" || (data.is_empty() && !event.is_redacted) {
@@ -173,7 +173,8 @@ impl ChangeDecoder {
 
     /// If the declared key is not the table's, only a complete `before` identifies the old row.
     fn check_identity(&self, event: &Event<'_>, before: &[u8]) -> Result<(), String> {
-        let Some(key) = event.key.and_then(|key| members(Message::new(key).payload)) else {
+        let Some(key) = event.key.and_then(|key| members(Message::new(unframed(key)).payload))
+        else {
             return Ok(());
         };
         let Some(column) = self.bare.columns().iter().find(|of| !key.contains_key(&of.name)) else {
@@ -215,7 +216,7 @@ impl ChangeDecoder {
     fn read(&self, reader: &Reader, event: &Event<'_>, data: Message<'_>) -> Result<Row, String> {
         let json = data.converted(&reader.ty)?;
         let mut row = Row::new();
-        match reader.decoder.decode(&Event { data: &json, ..*event }, &mut row) {
+        match reader.decoder.decode_with(event, &json, &mut row) {
             Ok(()) => Ok(row),
             Err(error) if data.schema.is_none() && self.format != Format::Changes => {
                 Err(advised(error))
@@ -237,7 +238,7 @@ impl ChangeDecoder {
         let key = event.key.ok_or_else(|| {
             format!("the key `{name}` is null or missing, and the event has no key")
         })?;
-        let found = self.read_key(event, Message::new(key));
+        let found = self.read_key(event, Message::new(unframed(key)));
         let mut found = found.map_err(|why| format!("the event's key: {why}"))?;
         for (at, _) in &self.key {
             if row[*at] == Value::Null {

@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 
 pub(crate) use self::changes::{ChangeDecoder, Changes};
 pub(crate) use self::connect::{Message, unavailable, unchanged_column};
+pub(crate) use self::frame::{binary_encoding, unframed};
 use self::plain::{Scalar, Scanner};
 use self::progress::{DecodeError, MAX_NESTED_VALUES, Progress};
 use crate::expr::{fit_integer, hex, json_text, map, parse_value, parse_whole};
@@ -23,6 +24,7 @@ use crate::value::{Column, Row, Type, Value};
 
 mod changes;
 mod connect;
+mod frame;
 mod plain;
 mod progress;
 #[cfg(test)]
@@ -36,6 +38,8 @@ const PRESENT: Value = Value::Bool(true);
 pub struct Event<'a> {
     /// The stream's name.
     pub stream: &'a str,
+    /// The topic of which the stream is a partition, if any.
+    pub topic: Option<&'a str>,
     /// The event's number in its stream.
     pub version: u64,
     /// The event's number in the global order.
@@ -52,7 +56,7 @@ pub struct Event<'a> {
     pub key: Option<&'a [u8]>,
     /// The names and values of its headers.
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
-    /// A JSON object; empty counts as `{}`.
+    /// A JSON object, optionally in the frame of a schema registry; empty counts as `{}`.
     pub data: &'a [u8],
     /// Whether it has a key and was appended without data. A redacted event is no tombstone.
     pub is_tombstone: bool,
@@ -87,7 +91,7 @@ impl Decoder {
                 if field.not_null {
                     required.push((index, field.column.name.clone(), used));
                 }
-            } else if used || field.origin.may_fail() {
+            } else if used || (field.origin.may_fail() && !field.is_implicit) {
                 metadata.push((used.then_some(index), field.clone()));
             }
         }
@@ -107,10 +111,20 @@ impl Decoder {
 
     /// Replaces the content of `row` by one value for each field.
     pub(crate) fn decode(&self, event: &Event<'_>, row: &mut Row) -> Result<(), DecodeError> {
+        self.decode_with(event, unframed(event.data), row)
+    }
+
+    /// Like `decode`, with the fields of `json` in place of those of the event's data.
+    fn decode_with(
+        &self,
+        event: &Event<'_>,
+        json: &[u8],
+        row: &mut Row,
+    ) -> Result<(), DecodeError> {
         row.clear();
         row.resize_with(self.width, || Value::Null);
-        if !event.data.is_empty() && !self.data.declared.is_empty() {
-            let text = simdutf8::basic::from_utf8(event.data)
+        if !json.is_empty() && !self.data.declared.is_empty() {
+            let text = simdutf8::basic::from_utf8(json)
                 .map_err(|_| DecodeError::new("the data is not UTF-8"))?;
             // If the shortcut stops halfway, the fields that it has set are set again.
             if !self.plain || self.data.read_plain(text, row).is_none() {
@@ -148,6 +162,11 @@ fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
         Origin::Type => return Ok(text(event.event_type)),
         Origin::Tags => return Ok(Value::List(event.tags.iter().map(|tag| text(tag)).collect())),
         Origin::Key(form) => return binary(event.key, form, field),
+        Origin::Raw(_) if event.is_tombstone || event.is_redacted => return Ok(Value::Null),
+        Origin::Raw(Binary::Utf8) => {
+            return binary(Some(unframed(event.data)), Binary::Utf8, field);
+        }
+        Origin::Raw(Binary::Hex) => return binary(Some(event.data), Binary::Hex, field),
         Origin::Headers(form) => {
             let header = |(name, value): &(&str, Option<&[u8]>)| -> Result<Value, String> {
                 Ok(Value::List([text(name), binary(*value, form, field)?].into()))
@@ -163,7 +182,7 @@ fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
         .map_err(|why| format!("field `{}`: {why}", field.column.name))
 }
 
-/// A key or the value of a header. Replacing invalid bytes would make different keys equal.
+/// The data, a key or the value of a header. Replacing invalid bytes would make different keys equal.
 fn binary(bytes: Option<&[u8]>, form: Binary, field: &Field) -> Result<Value, String> {
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     if form == Binary::Hex {
@@ -171,7 +190,7 @@ fn binary(bytes: Option<&[u8]>, form: Binary, field: &Field) -> Result<Value, St
     }
     str::from_utf8(bytes).map(|text| Value::String(text.into())).map_err(|_| {
         let name = &field.column.name;
-        format!("field `{name}` is not UTF-8; read it FROM 'key_hex' or 'headers_hex'")
+        format!("field `{name}` is not UTF-8; read it FROM 'key_hex', 'headers_hex' or 'data_hex'")
     })
 }
 

@@ -21,8 +21,12 @@ const FULL: &str = concat!(
 fn fields(columns: &str) -> Vec<Field> {
     let mut parser = Parser::new(&GenericDialect).try_with_sql(&format!("ROW<{columns}>")).unwrap();
     let Ok(Type::Row(columns)) = parse_type(&mut parser) else { panic!("{columns}") };
-    let field =
-        |c: &Column| Field { column: c.clone(), origin: Origin::Data, not_null: c.name == "i" };
+    let field = |c: &Column| Field {
+        is_implicit: false,
+        column: c.clone(),
+        origin: Origin::Data,
+        not_null: c.name == "i",
+    };
     columns.iter().map(field).collect()
 }
 

@@ -95,7 +95,13 @@ impl Analytic {
     }
 
     /// The rows of a partition with their results. Until they are dropped, `out.bytes` includes them.
-    fn compute(&self, partition: &Range<Key>, out: &mut Out) -> Result<Vec<(Key, Row)>, Stop> {
+    /// If they are the old ones, it `retracts` their failures.
+    fn compute(
+        &self,
+        partition: &Range<Key>,
+        retracts: bool,
+        out: &mut Out,
+    ) -> Result<Vec<(Key, Row)>, Stop> {
         let rows = self.ranked(partition, out)?;
         let Extent { start, end, .. } = self.extent;
         let mut aggregates = Calls::new(&[], &self.aggregates, start.is_some());
@@ -131,7 +137,7 @@ impl Analytic {
             }
             let results = match &mut results {
                 Some(results) => results,
-                stale => stale.insert(aggregates.result(&group)?),
+                stale => stale.insert(aggregates.result(&group).into_row(retracts, out)?),
             };
             aggregates.charge(out)?;
             let mut results = results.iter();
@@ -200,6 +206,10 @@ fn emit_differences(old: Vec<(Key, Row)>, new: Vec<(Key, Row)>, out: &mut Out) -
 }
 
 impl Stage for Analytic {
+    fn awaits_watermark(&self) -> bool {
+        self.ranking.emit != Emit::Changes && !self.rows.is_empty()
+    }
+
     fn change(
         &mut self,
         port: Port,
@@ -211,7 +221,7 @@ impl Stage for Analytic {
             return Ok(());
         };
         let is_live = self.ranking.emit == Emit::Changes;
-        let old = if is_live { self.compute(&partition, out)? } else { Vec::new() };
+        let old = if is_live { self.compute(&partition, true, out)? } else { Vec::new() };
         // `locate` has left the row's key in the writer.
         if kind.adds() {
             self.arrivals += 1;
@@ -222,7 +232,7 @@ impl Stage for Analytic {
         if !is_live {
             return Ok(());
         }
-        let new = self.compute(&partition, out)?;
+        let new = self.compute(&partition, false, out)?;
         // Without retractions, a row beyond the limit can never return.
         if let Some((last, _)) = new.last()
             && !self.ranking.retracts
@@ -239,7 +249,7 @@ impl Stage for Analytic {
             return Ok(Some(time));
         };
         let partition = self.writer.of(row, &self.ranking.partition).range();
-        for entry in self.compute(&partition, out)? {
+        for entry in self.compute(&partition, false, out)? {
             let row = release(entry, out);
             out.push(Change::insert(row))?;
         }

@@ -11,6 +11,7 @@ use std::{cell, cmp::Ordering};
 use quorate_dataflow::{Aggregate, Part, Retract, State, Weigh};
 use serde::{Deserialize, Serialize};
 
+use super::exact::Dyadic;
 use super::key::{Key, KeyWriter, compare};
 use super::moments;
 use super::stage::{Out, Stop, steps};
@@ -43,6 +44,22 @@ impl Weigh for Group {
 
     fn size_on_64_bits() -> usize {
         <(i64, Vec<Cell>)>::size_on_64_bits()
+    }
+}
+
+/// The result of a group. A call whose value does not fit its type has NULL.
+#[derive(Default, PartialEq)]
+pub(super) struct Aggregated {
+    row: Row,
+    overflow: Option<EvalError>,
+}
+
+impl Aggregated {
+    /// The row, which the caller adds or retracts.
+    #[inline]
+    pub(super) fn into_row(self, retracts: bool, out: &mut Out) -> Result<Row, Stop> {
+        out.count_failure(self.overflow, retracts)?;
+        Ok(self.row)
     }
 }
 
@@ -306,11 +323,11 @@ fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
     };
 }
 
-/// An exact sum continues with 256 bits, so that only the result has to fit its type.
+/// Each sum is exact, and continues with more bits, so that only the result has to fit its type.
 fn sum(total: &Value, value: &Value, adds: bool) -> Value {
     match (total, value) {
-        (Value::Double(a), Value::Double(b)) => {
-            return Value::Double(if adds { a + b } else { a - b });
+        (Value::Double(_) | Value::List(_), _) => {
+            return Dyadic::read(total).plus(Dyadic::read(value), adds).write();
         }
         (Value::Int(a), Value::Int(b)) => {
             if let Some(sum) = if adds { a.checked_add(*b) } else { a.checked_sub(*b) } {
@@ -344,7 +361,9 @@ pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
         _ => return Some(value.clone()),
     };
     let whole = match (value, &call.ty) {
-        (Value::Double(sum), _) => return fit_float(sum / divisor as f64, &call.ty).ok(),
+        (Value::Double(_) | Value::List(_), _) => {
+            return fit_float(Dyadic::read(value).rounded() / divisor as f64, &call.ty).ok();
+        }
         (_, Type::Decimal(_, scale)) => {
             let mean = match divisor {
                 1 => exact(value),
@@ -358,9 +377,16 @@ pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
     fit_integer(whole, &call.ty).ok()
 }
 
+/// The failure of a call whose result does not fit its type.
+pub(super) fn overflow_of(Call { function, ty, .. }: &Call) -> EvalError {
+    let advice = if ty.is_integer() { "; CAST the argument to a larger type" } else { "" };
+    let what = if matches!(function, Aggregation::Spread { .. }) { "variance" } else { "sum" };
+    EvalError(format!("overflow: a {what} does not fit {ty}{advice}").into())
+}
+
 impl Aggregate<Row> for Calls {
     type Accumulator = Group;
-    type Out = Result<Row, EvalError>;
+    type Out = Aggregated;
 
     fn create(&mut self, row: &Row) -> Group {
         let mut group = self.empty(std::iter::empty());
@@ -408,8 +434,9 @@ impl Aggregate<Row> for Calls {
 
     fn result(&self, group: &Group) -> Self::Out {
         if self.muted {
-            return Ok(Row::new());
+            return Aggregated::default();
         }
+        let mut overflow = None;
         let (cells, keys) = group.cells.split_at(self.calls.len());
         let mut row = Vec::with_capacity(group.cells.len());
         row.extend(keys.iter().map(|(_, value)| value.clone()));
@@ -421,18 +448,12 @@ impl Aggregate<Row> for Calls {
                 row.push(self.gather(group.id, index));
                 continue;
             }
-            row.push(finish(call, cell).ok_or_else(|| {
-                let ty = &call.ty;
-                let advice = match ty {
-                    ty if ty.is_integer() => "; CAST the argument to a larger type",
-                    _ => "",
-                };
-                let what =
-                    if matches!(function, Aggregation::Spread { .. }) { "variance" } else { "sum" };
-                EvalError(format!("overflow: a {what} does not fit {ty}{advice}").into())
-            })?);
+            row.push(finish(call, cell).unwrap_or_else(|| {
+                overflow.get_or_insert_with(|| overflow_of(call));
+                Value::Null
+            }));
         }
-        Ok(row)
+        Aggregated { row, overflow }
     }
 
     fn copy(&mut self, group: &Group) -> Group {

@@ -6,6 +6,7 @@ use quorate_dataflow::{Time, Weigh};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::analytic::Analytic;
+use super::failures::OnFailure;
 use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
@@ -17,7 +18,8 @@ use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
 use crate::decode::Decoder;
 use crate::expr::{Expr, ExprKind};
-use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing, View};
+use crate::plan::{Call, OverCall, Plan, SortKey, Step, Timing, View};
+use crate::query::Query;
 use crate::source::{Field, Origin};
 use crate::value::{MapKind, Row, Type};
 
@@ -51,6 +53,7 @@ pub(super) struct Node {
     /// For each side, the columns that a stage writes into keys, once for each copy. Empty unless one is
     /// repeated, because only then can the keys be far larger than the row.
     pub(super) copied: Vec<Vec<usize>>,
+    pub(super) on_failure: OnFailure,
     pub(super) input_watermark: Time,
     pub(super) watermark: Time,
 }
@@ -87,7 +90,7 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
             scan.narrow(reads);
         }
     }
-    builder.serve_totals_first();
+    builder.choose_on_failure(query.is_materialized);
     let layout = builder.layout_hash();
     (builder.nodes, layout)
 }
@@ -161,6 +164,7 @@ impl<'a> Builder<'a> {
             clocks: inputs.to_vec(),
             readers: Vec::new(),
             copied,
+            on_failure: OnFailure::Stop,
             input_watermark: Time::MIN,
             watermark: Time::MIN,
         });
@@ -207,23 +211,24 @@ impl<'a> Builder<'a> {
         if by_arrival { self.retracts(&plan.inputs[0]) } else { plan.inputs[0].updating }
     }
 
-    /// Passes each row first towards the aggregates without keys. Otherwise the first row would meet a
-    /// total that lacks it, and its share would be a division by zero.
-    fn serve_totals_first(&mut self) {
-        let joins_by_arrival = self.built.iter().any(|(plan, _)| {
-            matches!(plan.step, Step::Join { timing: Timing::Latest | Timing::Recorded, .. })
-        });
-        if self.deferred || joins_by_arrival {
-            return;
-        }
-        // The most such aggregates on a path from each node to the result.
-        let mut totals = vec![0; self.nodes.len()];
-        for (index, (plan, _)) in self.built.iter().enumerate().rev() {
-            let readers = &mut self.nodes[index].readers;
-            readers.sort_by_key(|(reader, _)| std::cmp::Reverse(totals[*reader]));
-            let is_total = matches!(&plan.step, Step::Aggregate { keys, .. } if keys.is_empty());
-            totals[index] =
-                usize::from(is_total) + readers.first().map_or(0, |(reader, _)| totals[*reader]);
+    /// Decides for each node what a failed expression does.
+    fn choose_on_failure(&mut self, is_materialized: bool) {
+        // The results of a temporal join keep the values of its table after their retraction.
+        let mut is_versioned = vec![false; self.nodes.len()];
+        for (index, (plan, inputs)) in self.built.iter().enumerate().rev() {
+            let is_temporal = matches!(
+                plan.step,
+                Step::Join { timing: Timing::AsOf { .. } | Timing::Latest | Timing::Recorded, .. }
+            );
+            for (side, &input) in inputs.iter().enumerate() {
+                is_versioned[input] |= is_versioned[index] || (is_temporal && side == 1);
+            }
+            self.nodes[index].on_failure = match (is_materialized, is_versioned[index]) {
+                (true, true) => OnFailure::CountPermanently,
+                (true, false) => OnFailure::Count,
+                (false, false) if self.retracts(plan) => OnFailure::Count,
+                (false, _) => OnFailure::Stop,
+            };
         }
     }
 
@@ -232,7 +237,7 @@ impl<'a> Builder<'a> {
         Work::Stage(match &plan.step {
             Step::Scan { source, .. } => return Work::Scan(Scan::new(source.clone()).into()),
             Step::View(view) => {
-                let field = |column| Field { column, origin: Origin::Data, not_null: false };
+                let field = |column| Field::new(column, Origin::Data);
                 let fields: Vec<_> = plan.columns.iter().cloned().map(field).collect();
                 return Work::View(view.clone(), Decoder::new(&fields, &vec![true; fields.len()]));
             }

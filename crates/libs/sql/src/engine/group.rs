@@ -10,7 +10,7 @@ use quorate_dataflow::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::calls::Calls;
+use super::calls::{Aggregated, Calls};
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop, time_of};
 use crate::expr::{EvalError, TIMESTAMP_RANGE};
@@ -73,15 +73,16 @@ impl Stage for Grouping {
 
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let key = self.writer.of(&change.row, &self.keys).key();
-        let emit = |Change { kind, row }: Change<Result<Row, EvalError>>| {
+        let emit = |Change { kind, row }: Change<Aggregated>| {
             if self.deferred {
                 return Ok(());
             }
+            let row = row.into_row(!kind.adds(), out)?;
             let now = if kind.adds() { ACTUAL_ROW } else { NO_ROW };
             match self.emitted.as_mut().map(|emitted| std::mem::replace(emitted, now)) {
-                Some(EMPTY_ROW) => Change::between(self.empty.clone(), Some(row?))
+                Some(EMPTY_ROW) => Change::between(self.empty.clone(), Some(row))
                     .try_for_each(|change| out.push(change)),
-                _ => out.push(Change { kind, row: row? }),
+                _ => out.push(Change { kind, row }),
             }
         };
         if change.kind.adds() {
@@ -105,7 +106,8 @@ impl Stage for Grouping {
                 && let Some((_, row)) = self.operator.pop()
             {
                 self.operator.function().charge(out)?;
-                out.push(Change::insert(row?))?;
+                let row = row.into_row(false, out)?;
+                out.push(Change::insert(row))?;
                 return Ok(None);
             }
         }
@@ -162,7 +164,7 @@ fn check_bounds(window: Window, time: Time, out: &mut Out) -> Result<(), Stop> {
         Shape::Session { gap } => fits(time, time + gap.as_millis() as Time),
     };
     let message = "overflow: a bound of the window is out of range for TIMESTAMP(3)";
-    if all_fit { Ok(()) } else { Err(EvalError(message.into()).into()) }
+    if all_fit { Ok(()) } else { Err(Stop::Unfit(EvalError(message.into()))) }
 }
 
 fn with_window(mut row: Row, window: quorate_dataflow::Window) -> Row {
@@ -173,17 +175,23 @@ fn with_window(mut row: Row, window: quorate_dataflow::Window) -> Row {
 
 /// The result of a window, as rows.
 trait Rows: Send + 'static {
-    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError>;
+    type Each: IntoIterator<Item = Row>;
+
+    fn rows(self, retracts: bool, out: &mut Out) -> Result<Self::Each, Stop>;
 }
 
-impl Rows for Result<Row, EvalError> {
-    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError> {
-        self.map(Some)
+impl Rows for Aggregated {
+    type Each = [Row; 1];
+
+    fn rows(self, retracts: bool, out: &mut Out) -> Result<[Row; 1], Stop> {
+        Ok([self.into_row(retracts, out)?])
     }
 }
 
 impl Rows for Vec<Row> {
-    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError> {
+    type Each = Self;
+
+    fn rows(self, _: bool, _: &mut Out) -> Result<Self, Stop> {
         Ok(self)
     }
 }
@@ -234,7 +242,7 @@ impl<O, T: Rows> Windowing<O, T> {
             calls.charge(out)?;
         }
         for Change { kind, row: result } in self.results.drain(..) {
-            for row in result.value.rows()? {
+            for row in result.value.rows(!kind.adds(), out)? {
                 out.push(Change { kind, row: with_window(row, result.window) })?;
             }
         }
@@ -263,6 +271,10 @@ where
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         self.step(out, |node| node.operator.watermark(time, &mut node.results))
+    }
+
+    fn awaits_watermark(&self) -> bool {
+        self.operator.awaits_watermark()
     }
 }
 

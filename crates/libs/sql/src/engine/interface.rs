@@ -1,5 +1,7 @@
 //! What the caller of an engine sets and learns: limits, counts, outcomes and errors.
 
+use crate::value::Row;
+
 /// What a query may use. The defaults are 64 MiB and 128 MiB.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -27,6 +29,17 @@ pub struct Counts {
     pub skipped: u64,
     /// The changes of the result.
     pub rows: u64,
+}
+
+/// The row of one key before and after a step. They differ.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyedChange {
+    /// As [`encode_key`](crate::encode_key) gives it, or a hidden key.
+    pub key: Vec<u8>,
+    /// `None` for an insertion.
+    pub before: Option<Row>,
+    /// `None` for a deletion.
+    pub after: Option<Row>,
 }
 
 /// What a query did with an event.
@@ -78,8 +91,9 @@ pub enum RunError {
         position: u64,
         /// What is wrong.
         reason: String,
-        /// Whether a watermark released the row, so that it stems from earlier events.
-        by_watermark: bool,
+        /// Whether that event is at fault, and not an expression of the query: it lacks a value that an
+        /// operator needs.
+        blames_event: bool,
     },
     /// The caller's [`Pace`](crate::Pace) has ended the work.
     #[error("the query was interrupted")]

@@ -168,6 +168,12 @@ struct Bounded {
 }
 
 impl Stage for Bounded {
+    fn awaits_watermark(&self) -> bool {
+        let has_single =
+            |side: usize| self.rows[side].range(..).any(|(_, (_, partners))| *partners == 0);
+        [LEFT, RIGHT].into_iter().any(|side| self.pairing.outer[side] && has_single(side))
+    }
+
     fn change(
         &mut self,
         port: Port,
@@ -348,6 +354,10 @@ impl<O: Versioned> Stage for Lookup<O> {
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         let watermark = self.operator.watermark(time, &mut self.found);
         self.emit(out).map(|()| watermark)
+    }
+
+    fn awaits_watermark(&self) -> bool {
+        self.operator.awaits_watermark()
     }
 }
 

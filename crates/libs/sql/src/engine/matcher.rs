@@ -10,10 +10,9 @@ use std::ops::Range;
 use quorate_dataflow::{Time, Weigh};
 use serde::{Deserialize, Serialize};
 
-use super::calls::{Cell, finish, include, items};
+use super::calls::{Cell, finish, include, items, overflow_of};
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Stop};
-use crate::expr::EvalError;
 use crate::plan::Aggregation::{self, Max, Min, Sum};
 use crate::plan::{Fold, Pattern, Register, Skip};
 use crate::value::{Row, Value};
@@ -220,7 +219,7 @@ impl Matcher {
         self.update(0..self.pattern.deciding, variable, &mut cells, out)?;
         let base = self.row.len() - self.places.len();
         for &register in reads {
-            self.row[base + register] = self.value(register, &cells)?;
+            self.row[base + register] = self.value(register, &cells, out)?;
         }
         if !reads.is_empty() && !out.holds(condition, &self.row)? {
             return Ok(None);
@@ -274,12 +273,20 @@ impl Matcher {
         Ok(())
     }
 
-    pub(super) fn value(&self, register: usize, cells: &[Cell]) -> Result<Value, EvalError> {
+    pub(super) fn value(
+        &self,
+        register: usize,
+        cells: &[Cell],
+        out: &mut Out,
+    ) -> Result<Value, Stop> {
         let cell = &cells[self.places[register].start];
         let Fold::Aggregate(call) = &self.pattern.registers[register].fold else {
             return Ok(cell.1.clone());
         };
-        let overflow = || EvalError(format!("overflow: a sum does not fit {}", call.ty).into());
-        finish(call, cell).ok_or_else(overflow)
+        let value = finish(call, cell);
+        if value.is_none() {
+            out.count_failure(Some(overflow_of(call)), false)?;
+        }
+        Ok(value.unwrap_or_default())
     }
 }

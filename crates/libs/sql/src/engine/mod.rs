@@ -5,6 +5,8 @@
 
 mod analytic;
 mod calls;
+mod exact;
+mod failures;
 mod graph;
 mod group;
 mod interface;
@@ -14,6 +16,7 @@ mod matcher;
 mod moments;
 mod over;
 mod pairing;
+mod partitions;
 mod pattern;
 mod rows;
 mod run;
@@ -25,7 +28,7 @@ mod stage;
 mod tests;
 mod top;
 
-pub use interface::{Counts, Limits, Pushed, RunError};
+pub use interface::{Counts, KeyedChange, Limits, Pushed, RunError};
 pub use key::encode_key;
 pub(crate) use key::encode_values;
 pub use run::Engine;

@@ -1,43 +1,20 @@
 //! The arithmetic of variances and percentiles.
 //!
 //! A variance is (n·Σx² − (Σx)²) / n², so that values can be merged and retracted. In plain doubles that
-//! formula cancels badly. Here the sums of exact numbers are exact, and those of doubles have 106 bits
-//! (Dekker, "A floating-point technique for extending the available precision", 1971).
+//! formula cancels badly. Here all sums are exact.
 
 use ethnum::I256;
 
+use super::exact::Dyadic;
 use crate::decimal::Decimal;
 use crate::expr::{fit_decimal, fit_float, fit_integer};
 use crate::value::{Type, Value};
-
-/// The unevaluated sum of a double and a much smaller one.
-#[derive(Clone, Copy)]
-struct Pair(f64, f64);
-
-impl Pair {
-    /// The rounded sum and its exact rounding error (Knuth's TwoSum).
-    fn of_sum(a: f64, b: f64) -> Self {
-        let sum = a + b;
-        let part = sum - a;
-        Self(sum, (a - (sum - part)) + (b - part))
-    }
-
-    fn plus(self, other: Self, sign: f64) -> Self {
-        let Self(high, low) = Self::of_sum(self.0, sign * other.0);
-        Self::of_sum(high, low + (self.1 + sign * other.1))
-    }
-
-    fn times(self, other: Self) -> Self {
-        let high = self.0 * other.0;
-        Self::of_sum(high, self.0.mul_add(other.0, -high) + (self.0 * other.1 + self.1 * other.0))
-    }
-}
 
 /// The sum of some values, and that of their squares.
 enum Moments {
     /// The sum of the unscaled values, the sum of their squares, and the scale of the values.
     Exact(I256, I256, u8),
-    Rounded(Pair, Pair),
+    Binary(Dyadic, Dyadic),
     Overflow,
 }
 
@@ -49,7 +26,12 @@ impl Moments {
             [Decimal(sum), Decimal(squares)] => {
                 Self::Exact(sum.unscaled(), squares.unscaled(), sum.scale())
             }
-            &[Double(a), Double(b), Double(c), Double(d)] => Self::Rounded(Pair(a, b), Pair(c, d)),
+            [sum, squares] => Self::Binary(Dyadic::read(sum), Dyadic::read(squares)),
+            // Release 0.2 stored each sum as two doubles.
+            &[Double(a), Double(b), Double(c), Double(d)] => {
+                let sum = |high, low| Dyadic::of(high).plus(Dyadic::of(low), true);
+                Self::Binary(sum(a, b), sum(c, d))
+            }
             _ => Self::Overflow,
         }
     }
@@ -59,7 +41,7 @@ impl Moments {
             Self::Exact(sum, squares, scale) => {
                 [Decimal::wide(sum, scale), Decimal::wide(squares, 0)].map(Value::Decimal).into()
             }
-            Self::Rounded(Pair(a, b), Pair(c, d)) => [a, b, c, d].map(Value::Double).into(),
+            Self::Binary(sum, squares) => [sum.write(), squares.write()].into(),
             Self::Overflow => [].into(),
         })
     }
@@ -69,7 +51,11 @@ impl Moments {
 pub(super) fn of(value: &Value) -> Value {
     let exact = |digits: I256, scale| Moments::Exact(digits, digits * digits, scale);
     match value {
-        Value::Double(x) => Moments::Rounded(Pair(*x, 0.0), Pair(*x, 0.0).times(Pair(*x, 0.0))),
+        Value::Double(number) => {
+            let number = Dyadic::of(*number);
+            let square = number.times(&number);
+            Moments::Binary(number, square)
+        }
         Value::Decimal(number) => exact(number.unscaled(), number.scale()),
         Value::Int(number) => exact((*number).into(), 0),
         _ => Moments::Overflow,
@@ -86,8 +72,8 @@ pub(super) fn plus(total: &Value, other: &Value, adds: bool) -> Value {
                 Moments::Exact(a + c * I256::from(sign), squares, scale)
             })
         }
-        (Moments::Rounded(a, b), Moments::Rounded(c, d)) => {
-            Moments::Rounded(a.plus(c, sign.into()), b.plus(d, sign.into()))
+        (Moments::Binary(a, b), Moments::Binary(c, d)) => {
+            Moments::Binary(a.plus(c, adds), b.plus(d, adds))
         }
         _ => Moments::Overflow,
     }
@@ -108,10 +94,11 @@ pub(super) fn spread(
     }
     match (Moments::read(moments), ty) {
         (Moments::Overflow, _) => None,
-        (Moments::Rounded(sum, squares), _) => {
-            let scatter = squares.times(Pair(count as f64, 0.0)).plus(sum.times(sum), -1.0).0;
-            // Rounding can make the scatter negative. Adding 0.0 turns -0.0, which no value may be,
-            // into 0.0.
+        (Moments::Binary(sum, squares), _) => {
+            let scatter =
+                squares.times(&Dyadic::of(count as f64)).plus(sum.times(&sum), false).rounded();
+            // The rounded sums of release 0.2 can make the scatter negative. Adding 0.0 turns -0.0,
+            // which no value may be, into 0.0.
             let variance = scatter.max(0.0) / (count as f64 * freedom as f64) + 0.0;
             let spread = fit_float(if root { variance.sqrt() } else { variance }, ty);
             if scatter.is_finite() { spread.ok() } else { None }

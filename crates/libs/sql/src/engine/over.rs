@@ -151,7 +151,7 @@ impl Over {
     ) -> Result<(), Stop> {
         self.shrink_frame(partition, out)?;
         self.extend_frame(partition, &peers, out)?;
-        let results = self.aggregates.result(&partition.frame)?;
+        let results = self.aggregates.result(&partition.frame).into_row(false, out)?;
         self.aggregates.charge(out)?;
         for mut row in peers {
             let mut results = results.iter().cloned();
@@ -225,6 +225,10 @@ impl Over {
 }
 
 impl Stage for Over {
+    fn awaits_watermark(&self) -> bool {
+        !self.waiting.is_empty() || (self.lead > 0 && !self.partitions.is_empty())
+    }
+
     fn change(
         &mut self,
         port: Port,

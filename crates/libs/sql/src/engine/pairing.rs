@@ -19,7 +19,7 @@ pub(super) struct Pairing {
     widths: [usize; 2],
     /// Whether a row without a partner may be in the result.
     pub(super) outer: [bool; 2],
-    condition: Option<Expr>,
+    pub(super) condition: Option<Expr>,
     pub(super) writer: KeyWriter,
 }
 

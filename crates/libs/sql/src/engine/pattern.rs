@@ -75,11 +75,11 @@ impl Partition {
             done += 1;
             let Some(cells) = &attempt.found else { continue };
             if let Skip::ToRegister(register) = skip {
-                resume_row = skip_target(&matcher.value(*register, cells)?, attempt.start)?;
+                resume_row = skip_target(&matcher.value(*register, cells, out)?, attempt.start)?;
             }
             let mut row = self.keys.clone();
             for register in outputs {
-                row.push(matcher.value(*register, cells)?);
+                row.push(matcher.value(*register, cells, out)?);
             }
             row.push(Value::Int(now.min(*TIMESTAMP_RANGE.end())));
             out.push(Change::insert(row))?;
@@ -204,6 +204,10 @@ impl Recognizer {
 }
 
 impl Stage for Recognizer {
+    fn awaits_watermark(&self) -> bool {
+        !self.waiting.is_empty() || !self.deadlines.is_empty()
+    }
+
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let Pattern { time, order, .. } = &self.matcher.pattern;
         let time = time_of(&change.row, *time)?;

@@ -180,7 +180,7 @@ impl Stage for Upsert {
             let Some(column) = unchanged_column(value) else { continue };
             let Some((old, _)) = &old else {
                 let why = unavailable(column, "but the query has no earlier row with that key");
-                return Err(Stop::Evaluation(EvalError(why.into())));
+                return Err(Stop::Unfit(EvalError(why.into())));
             };
             *value = old[at].clone();
         }

@@ -5,18 +5,24 @@
 
 use std::{collections::VecDeque, fmt, mem::take};
 
-use quorate_dataflow::{Change, END, Part, Stateful, Time, Weigh};
+use quorate_dataflow::{Change, END, Part as _, State, Time, Weigh};
 
+use self::net::{StepChanges, Weighed};
+use super::failures::{Failures, OnFailure};
 use super::graph::{self, Node, Projected, Work};
 use super::interface::{Counts, Limits, Pushed, RunError};
 use super::scan::Unread;
 use super::stage::{Out, Port, Stop};
 use crate::decode::Event;
 use crate::pace::Pace;
-use crate::plan::{Plan, Query, Step};
+use crate::plan::{Plan, Step};
+use crate::query::Query;
+use crate::source::Partition;
 use crate::value::{Row, Value};
-use crate::zone::Zones;
 
+mod checkpoints;
+mod net;
+mod steps;
 mod timers;
 mod totals;
 mod views;
@@ -60,8 +66,15 @@ pub struct Engine {
     width: usize,
     rows_max: u64,
     out: Out,
-    /// Each change with its bytes, which `out.bytes` includes.
-    output: VecDeque<(Change<Row>, usize)>,
+    mode: Mode,
+    /// As [`Query::is_updating`] and [`Query::key`].
+    is_updating: bool,
+    key: Option<Vec<usize>>,
+    /// Whether the caller has begun a step.
+    is_in_step: bool,
+    /// The changes of the current step, and the published ones. `out.bytes` includes both.
+    step: StepChanges,
+    output: VecDeque<Weighed>,
     state_bytes: usize,
     changed_bytes: usize,
     /// The value of `out.work` when the state was measured.
@@ -69,7 +82,18 @@ pub struct Engine {
     /// Whether watermarks are advancing.
     propagating: bool,
     skip_invalid: Option<bool>,
-    skip_position: Option<u64>,
+    skip_positions: Vec<u64>,
+}
+
+/// When a query fails for an expression whose input may still be retracted.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    /// At the end of its input.
+    Ending,
+    /// At the end of a step.
+    Continuous,
+    /// Never.
+    Materialized,
 }
 
 /// What a checkpoint contains.
@@ -80,38 +104,8 @@ struct Saved {
     log_time: Time,
     /// The rows that OFFSET has yet to skip.
     offset: u64,
-}
-
-impl Stateful for Saved {
-    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
-        let Counts { events, late, skipped, rows } = &mut self.counts;
-        for number in [events, late, skipped, rows, &mut self.position, &mut self.offset] {
-            visit(number);
-        }
-        visit(&mut self.log_time);
-        for node in &mut self.nodes {
-            visit(&mut node.input_watermark);
-            visit(&mut node.watermark);
-            match &mut node.work {
-                Work::Stage(stage) => stage.parts(visit),
-                Work::Scan(scan) => {
-                    visit(&mut scan.event_watermark);
-                    visit(&mut scan.quiet_since);
-                }
-                _ => {}
-            }
-        }
-    }
-}
-
-/// The saved state with the rules of time zones, which are in `Out` because expressions read them.
-struct Zoned<'a>(&'a mut Saved, &'a mut Zones);
-
-impl Stateful for Zoned<'_> {
-    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
-        self.0.parts(visit);
-        visit(self.1);
-    }
+    /// For hidden keys: how often the result has each row, by its hash.
+    copies: State<(i64, i64), i64>,
 }
 
 impl fmt::Debug for Engine {
@@ -166,29 +160,55 @@ impl Engine {
                 bytes_max: limits.memory_bytes,
                 work_max: (limits.memory_bytes as u64 / 8).max(1 << 20),
                 began: query.began.unwrap_or_default(),
+                failures: Failures::new(!query.is_materialized),
                 ..Out::default()
             },
+            mode: match table {
+                Some(_) => Mode::Ending,
+                None if query.is_materialized => Mode::Materialized,
+                None => Mode::Continuous,
+            },
+            is_updating: query.is_updating(),
+            key: query.key.clone(),
+            is_in_step: false,
+            step: StepChanges::default(),
             output: VecDeque::new(),
             state_bytes: 0,
             changed_bytes: 0,
             measured: 0,
             propagating: false,
             skip_invalid: None,
-            skip_position: None,
+            skip_positions: Vec::new(),
             saved: Saved {
                 nodes,
                 counts: Counts::default(),
                 position: 0,
                 log_time: 0,
                 offset: table.map_or(0, |table| table.offset),
+                copies: State::default(),
             },
         }
     }
 
-    /// Skips the event at `position`. If `invalid` is set, it replaces 'on-error' of all sources.
+    /// Skips the events at `positions`. If `invalid` is set, it replaces 'on-error' of all sources.
     #[must_use]
-    pub fn skipping(self, invalid: Option<bool>, position: Option<u64>) -> Self {
-        Self { skip_invalid: invalid, skip_position: position, ..self }
+    pub fn skipping(self, invalid: Option<bool>, positions: Vec<u64>) -> Self {
+        Self { skip_invalid: invalid, skip_positions: positions, ..self }
+    }
+
+    /// Sets the partitions of the topics that the sources select. Each has a watermark of its own, and
+    /// the least counts. Call it before the first event that follows a partition's creation.
+    pub fn set_partitions(&mut self, partitions: &[Partition]) {
+        for node in &mut self.saved.nodes {
+            if let Work::Scan(scan) = &mut node.work
+                && scan.source.watermark.is_some()
+            {
+                let selected = partitions.iter().filter(|partition| {
+                    scan.source.selection.has_stream(&partition.stream, Some(&partition.topic))
+                });
+                scan.partitions.set(selected.cloned().collect());
+            }
+        }
     }
 
     /// Reports all work to `pace`.
@@ -208,12 +228,13 @@ impl Engine {
         for number in 0..self.scans.len() {
             let index = self.scans[number];
             let Work::Scan(scan) = &self.saved.nodes[index].work else { continue };
-            if !scan.source.selection.matches(event.stream, event.event_type) {
+            if !scan.source.selection.matches(event.stream, event.topic, event.event_type) {
                 continue;
             }
             if pushed == Pushed::Ignored {
                 pushed = Pushed::Accepted;
                 self.saved.position = event.position;
+                self.out.failures.position = event.position;
                 self.advance(event.record_time)?;
                 self.out.late = false;
                 if self.saved.counts.events == 0 {
@@ -222,14 +243,16 @@ impl Engine {
             }
             let node = &mut self.saved.nodes[index];
             let Work::Scan(scan) = &mut node.work else { continue };
-            if self.skip_position == Some(event.position) {
+            if self.skip_positions.contains(&event.position) {
                 pushed = Pushed::Skipped("it is at 'skip-position'".to_owned());
                 break;
             }
             let skips = self.skip_invalid.unwrap_or(scan.source.skip_invalid);
+            // An event on which a computed column fails does not fit its source.
+            self.out.on_failure = OnFailure::Stop;
             match scan.read(event, self.saved.log_time, &mut self.out) {
                 Ok(changes) => {
-                    advanced |= scan.event_watermark > node.watermark;
+                    advanced |= scan.watermark(self.saved.log_time) > node.watermark;
                     for change in changes.into_iter().flatten() {
                         self.emit(index, change).map_err(|stop| self.error(stop))?;
                     }
@@ -253,6 +276,7 @@ impl Engine {
         counts.events += 1;
         counts.late += u64::from(late);
         counts.skipped += u64::from(matches!(pushed, Pushed::Skipped(_)));
+        self.publish()?;
         Ok(if late { Pushed::Late } else { pushed })
     }
 
@@ -277,7 +301,11 @@ impl Engine {
         self.started = true;
         self.saved.log_time = self.saved.log_time.max(log_time);
         self.out.log_time = self.saved.log_time;
-        if due { self.propagate(false).map_err(|stop| self.error(stop)) } else { Ok(()) }
+        if due {
+            self.propagate(false).map_err(|stop| self.error(stop))?;
+            self.publish()?;
+        }
+        Ok(())
     }
 
     /// Ends the input: closes all windows, and gives the final rows of a query that is not continuous.
@@ -287,23 +315,14 @@ impl Engine {
     pub fn finish(&mut self) -> Result<(), RunError> {
         // Starts the query if no event has, without passing any time.
         self.advance(Time::MIN)?;
-        self.propagate(true).map_err(|stop| self.error(stop))
+        self.propagate(true).map_err(|stop| self.error(stop))?;
+        self.check_failures()?;
+        self.end_step()
     }
 
     /// Whether a LIMIT is reached, so that no more input is needed.
     pub const fn is_done(&self) -> bool {
         self.saved.counts.rows >= self.rows_max
-    }
-
-    /// Takes the next change of the result. Output is not part of a checkpoint.
-    pub fn pop(&mut self) -> Option<Change<Row>> {
-        let Some((change, bytes)) = self.output.pop_front() else {
-            self.output.shrink_to(IDLE_SLOTS);
-            self.out.rows.shrink_to(IDLE_SLOTS);
-            return None;
-        };
-        self.out.bytes -= bytes;
-        Some(change)
     }
 
     /// What the query has done so far.
@@ -322,6 +341,21 @@ impl Engine {
             _ => None,
         });
         watermarks.min().filter(|&watermark| watermark > Time::MIN)
+    }
+
+    /// Whether the result lacks rows until the watermark advances, such as those of an open window.
+    pub fn has_open_windows(&self) -> bool {
+        let mut nodes = self.saved.nodes.iter();
+        nodes.any(|node| matches!(&node.work, Work::Stage(stage) if stage.awaits_watermark()))
+    }
+
+    /// The stream of the partition that holds the watermark furthest back, if one is behind the others.
+    pub fn slowest_partition(&self) -> Option<&str> {
+        let slowest = self.saved.nodes.iter().filter_map(|node| match &node.work {
+            Work::Scan(scan) => scan.slowest_partition(self.saved.log_time),
+            _ => None,
+        });
+        slowest.min().map(|(_, stream)| stream).filter(|stream| !stream.is_empty())
     }
 
     /// What counts against [`Limits::state_bytes`].
@@ -344,33 +378,6 @@ impl Engine {
         self.changed_bytes
     }
 
-    /// The state that changed since the last checkpoint or restore. A `full` checkpoint has all state,
-    /// and replaces the earlier ones.
-    pub fn checkpoint(&mut self, full: bool) -> Vec<u8> {
-        self.changed_bytes = 0;
-        // The layout identifies the plan, so the settings of the operators are omitted.
-        let mut checkpoint = Vec::new();
-        Zoned(&mut self.saved, &mut self.out.zones)
-            .parts(&mut |part| part.save(full, &mut checkpoint));
-        checkpoint.extend(self.layout.to_le_bytes());
-        checkpoint
-    }
-
-    /// Loads one checkpoint. Pass them in their order, before any event. They must come from
-    /// [`Engine::checkpoint`]: they have no checksum.
-    ///
-    /// # Errors
-    /// If it belongs to another plan or format.
-    pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), RunError> {
-        let state = checkpoint.strip_suffix(&self.layout.to_le_bytes()).ok_or_else(|| {
-            RunError::Checkpoint("it belongs to another query, or to another version".to_owned())
-        })?;
-        let mut saved = Zoned(&mut self.saved, &mut self.out.zones);
-        saved.load_parts(state).map_err(|error| RunError::Checkpoint(error.to_string()))?;
-        self.state_bytes = saved.state_bytes();
-        Ok(())
-    }
-
     fn error(&self, stop: Stop) -> RunError {
         match stop {
             Stop::State => RunError::StateLimit { limit: self.limits.state_bytes },
@@ -380,7 +387,12 @@ impl Engine {
             Stop::Evaluation(error) => RunError::Evaluation {
                 position: self.saved.position,
                 reason: error.to_string(),
-                by_watermark: self.propagating,
+                blames_event: false,
+            },
+            Stop::Unfit(error) => RunError::Evaluation {
+                position: self.saved.position,
+                reason: error.to_string(),
+                blames_event: !self.propagating,
             },
         }
     }
@@ -405,15 +417,20 @@ impl Engine {
         Ok(())
     }
 
-    fn measure(&mut self) -> Result<(), Stop> {
-        self.state_bytes = self.out.zones.bytes();
-        self.changed_bytes = self.out.zones.changed_bytes();
+    fn count_state(&mut self) {
+        self.state_bytes =
+            self.out.zones.bytes() + self.saved.copies.bytes() + self.out.failures.bytes;
+        self.changed_bytes = self.out.zones.changed_bytes() + self.saved.copies.changed_bytes();
         for &index in &self.stages {
             let Work::Stage(stage) = &mut self.saved.nodes[index].work else { continue };
             let (bytes, changed) = stage.sizes();
             self.state_bytes += bytes;
             self.changed_bytes += changed;
         }
+    }
+
+    fn measure(&mut self) -> Result<(), Stop> {
+        self.count_state();
         self.measured = self.out.work;
         self.out.made = 0;
         self.out.held_bytes = self.plan_bytes + self.state_bytes;
@@ -437,6 +454,8 @@ impl Engine {
             let node = &self.saved.nodes[from];
             let (reader, side) = node.readers[number];
             let port = Port { side, watermark: node.watermark };
+            self.out.on_failure = self.saved.nodes[reader].on_failure;
+            self.out.retracts = !change.kind.adds();
             // A row that a filter rejects needs no copy.
             if let Work::Filter(condition) = &self.saved.nodes[reader].work
                 && !self.out.holds(condition, &change.row)?
@@ -488,20 +507,6 @@ impl Engine {
         Ok(())
     }
 
-    fn output(&mut self, mut change: Change<Row>) -> Result<(), Stop> {
-        if self.saved.offset > 0 {
-            self.saved.offset -= 1;
-        } else if !self.is_done() {
-            change.row.truncate(self.width);
-            self.out.made = 0;
-            // The row passes through `out`, which counts its bytes and checks the limits.
-            self.out.push(change)?;
-            self.output.extend(self.out.rows.pop());
-            self.saved.counts.rows += 1;
-        }
-        Ok(())
-    }
-
     /// Advances the watermarks of all nodes, and emits what is due.
     fn propagate(&mut self, ended: bool) -> Result<(), Stop> {
         self.propagating = true;
@@ -510,11 +515,10 @@ impl Engine {
             let time = match &nodes[index].work {
                 _ if ended => END,
                 Work::View(..) => Time::MIN,
-                Work::Scan(scan) => {
-                    scan.idle_watermark(self.saved.log_time).map_or(scan.event_watermark, |own| {
-                        own.max(idle_target(nodes, self.saved.log_time))
-                    })
-                }
+                Work::Scan(scan) => match scan.idle_watermark(self.saved.log_time) {
+                    Some(own) => own.max(idle_target(nodes, self.saved.log_time)),
+                    None => scan.watermark(self.saved.log_time),
+                },
                 Work::LogTime => self.saved.log_time - 1,
                 _ => nodes[index].clocks.iter().map(|&at| nodes[at].watermark).min().unwrap_or(END),
             };
@@ -526,6 +530,8 @@ impl Engine {
                 take(rows).into_iter().try_for_each(|row| self.emit(index, Change::insert(row)))?;
             }
             self.saved.nodes[index].watermark = loop {
+                self.out.on_failure = self.saved.nodes[index].on_failure;
+                self.out.retracts = false;
                 let Work::Stage(stage) = &mut self.saved.nodes[index].work else { break time };
                 self.out.spend(1)?;
                 let done = stage.watermark(time, &mut self.out)?;
@@ -545,7 +551,7 @@ impl Engine {
 fn idle_target(nodes: &[Node], log_time: Time) -> Time {
     let sources = nodes.iter().filter_map(|node| match &node.work {
         Work::Scan(scan) if scan.source.watermark.is_some() => {
-            Some((scan.event_watermark.max(node.watermark), scan.idle_watermark(log_time)))
+            Some((scan.watermark(log_time).max(node.watermark), scan.idle_watermark(log_time)))
         }
         _ => None,
     });

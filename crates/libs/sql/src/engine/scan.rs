@@ -4,8 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_dataflow::{Change, Time, Weigh};
 
+use super::partitions::PartitionWatermarks;
 use super::stage::{Out, Stop};
-use crate::decode::{ChangeDecoder, Changes, Decoder, Event, unavailable, unchanged_column};
+use crate::decode::{
+    ChangeDecoder, Changes, Decoder, Event, binary_encoding, unavailable, unchanged_column,
+};
 use crate::expr::EvalError;
 use crate::source::Source;
 use crate::value::{Row, Value};
@@ -18,7 +21,8 @@ pub(super) struct Scan {
     changes: Option<ChangeDecoder>,
     /// Whether a reader takes its rows without `Step::Upsert`, as a temporal join does.
     pub(super) is_read_directly: bool,
-    /// The watermark that the times of the events give.
+    pub(super) partitions: PartitionWatermarks,
+    /// The greatest watermark that an event has given.
     pub(super) event_watermark: Time,
     /// The log time of the source's last event, or else of the first event of the query.
     pub(super) quiet_since: Time,
@@ -52,6 +56,7 @@ impl Scan {
             source,
             used,
             is_read_directly: false,
+            partitions: PartitionWatermarks::default(),
             event_watermark: Time::MIN,
             quiet_since: 0,
         }
@@ -83,25 +88,31 @@ impl Scan {
         let width = self.source.fields.len() + self.source.computed.len();
         // Decoding counts no steps, but can take milliseconds.
         out.report().map_err(Unread::Stopped)?;
+        let invalid = |why: String| {
+            Unread::Invalid(match binary_encoding(event.data) {
+                Some(encoding) => format!("{encoding} ({why})"),
+                None => why,
+            })
+        };
         let Some(decoder) = &self.changes else {
             let mut row = Vec::with_capacity(width);
-            self.decoder.decode(event, &mut row).map_err(|error| Unread::Invalid(error.message))?;
-            self.complete(&mut row, log_time, out)?;
+            self.decoder.decode(event, &mut row).map_err(|error| invalid(error.message))?;
+            self.complete(event, &mut row, log_time, out)?;
             return Ok([Some(Change::insert(row)), None]);
         };
-        let mut changes = decoder.decode(event).map_err(Unread::Invalid)?;
+        let mut changes = decoder.decode(event).map_err(invalid)?;
         // A new row comes last, and gives its time to the deletion before it.
         for Change { kind, row } in changes.iter_mut().rev().flatten() {
             if kind.adds() {
                 self.check_unchanged(row)?;
-                self.complete(row, log_time, out)?;
+                self.complete(event, row, log_time, out)?;
                 continue;
             }
             row.resize(width, Value::Null);
             let Some(rule) = self.source.watermark else { continue };
             // A deletion without a time of its own follows all versions so far.
             match row[rule.column] {
-                Value::Int(time) => self.observe(time.saturating_sub(rule.delay), log_time),
+                Value::Int(time) => self.observe(event, time.saturating_sub(rule.delay), log_time),
                 _ => row[rule.column] = Value::Int(self.event_watermark.saturating_add(rule.delay)),
             }
         }
@@ -124,19 +135,26 @@ impl Scan {
             )));
         } else if self.is_read_directly {
             let why = unavailable(first, "which a temporal join cannot read");
-            return Err(Unread::Stopped(Stop::Evaluation(EvalError(why.into()))));
+            return Err(Unread::Stopped(Stop::Unfit(EvalError(why.into()))));
         }
         Ok(())
     }
 
-    fn observe(&mut self, watermark: Time, log_time: Time) {
+    fn observe(&mut self, event: &Event<'_>, watermark: Time, log_time: Time) {
+        self.partitions.observe(event, watermark, log_time);
         self.event_watermark = self.event_watermark.max(watermark);
         self.quiet_since = log_time;
     }
 
     /// Adds the computed columns to a new row, and advances the watermark.
     #[inline]
-    fn complete(&mut self, row: &mut Row, log_time: Time, out: &mut Out) -> Result<(), Unread> {
+    fn complete(
+        &mut self,
+        event: &Event<'_>,
+        row: &mut Row,
+        log_time: Time,
+        out: &mut Out,
+    ) -> Result<(), Unread> {
         let mut bytes = out.bytes;
         for expr in &self.source.computed {
             let value = out.eval(expr, row).map_err(|stop| match stop {
@@ -158,9 +176,20 @@ impl Scan {
                     None => "the computed time column is NULL".to_owned(),
                 }));
             };
-            self.observe(time.saturating_sub(rule.delay), log_time);
+            self.observe(event, time.saturating_sub(rule.delay), log_time);
         }
         Ok(())
+    }
+
+    /// The watermark that the events give. A new partition lowers it, but not that of the node.
+    pub(super) fn watermark(&self, log_time: Time) -> Time {
+        self.slowest_partition(log_time).map_or(self.event_watermark, |(watermark, _)| watermark)
+    }
+
+    /// The watermark and the stream of the partition that is furthest behind another, unless it is idle.
+    pub(super) fn slowest_partition(&self, log_time: Time) -> Option<(Time, &str)> {
+        let least = self.partitions.least(log_time, self.source.watermark?.idle_timeout);
+        least.filter(|(watermark, _)| *watermark < self.event_watermark)
     }
 
     /// If the source is idle: its last watermark, continued by log time. Between two events this only

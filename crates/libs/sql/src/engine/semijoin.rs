@@ -49,7 +49,13 @@ impl Marking {
 
     /// Whether a left row must be kept.
     fn keeps(&self, partners: i64) -> bool {
-        partners == 0 || self.deferred || self.updating[RIGHT]
+        partners == 0 || self.deferred || self.counts_all_partners()
+    }
+
+    /// Otherwise the first partner decides. A condition can fail, and a retraction undoes that only if
+    /// it meets the same rows as its insertion has.
+    const fn counts_all_partners(&self) -> bool {
+        self.updating[RIGHT] || (self.updating[LEFT] && self.pairing.condition.is_some())
     }
 
     fn change_left(
@@ -60,7 +66,7 @@ impl Marking {
         let mut partners = 0;
         for (_, (other, _)) in self.right.range(self.pairing.key(LEFT, &row).range()) {
             partners += i64::from(self.pairing.meets(LEFT, &row, other, out)?);
-            if partners > 0 && !self.updating[RIGHT] {
+            if partners > 0 && !self.counts_all_partners() {
                 break;
             }
         }

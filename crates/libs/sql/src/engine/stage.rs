@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_dataflow::{Change, END, Stateful, Time, Weigh};
 
+use super::failures::{Failures, OnFailure};
 use crate::expr::{EvalError, Expr, Input};
 use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::{Row, Value};
@@ -17,6 +18,8 @@ pub(super) enum Stop {
     /// The limit of work is exceeded, or the pace has ended the work.
     Work,
     Evaluation(EvalError),
+    /// A row lacks a value that an operator needs.
+    Unfit(EvalError),
 }
 
 impl From<EvalError> for Stop {
@@ -52,6 +55,10 @@ pub(super) struct Out {
     /// Whether a stage waits for [`Stage::settle`].
     pub(super) unsettled: bool,
     pub(super) zones: Zones,
+    /// The rule of the current node, and whether it works on a retraction.
+    pub(super) on_failure: OnFailure,
+    pub(super) retracts: bool,
+    pub(super) failures: Failures,
 }
 
 impl Out {
@@ -103,8 +110,10 @@ impl Out {
     pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
         let input = Input::new(row, self.work_max.saturating_sub(self.work));
         let input = input.paced(&self.pace, self.query_bytes()).zoned(&self.zones);
+        let input = input.lenient(self.on_failure != OnFailure::Stop);
         let value = expr.eval(&input);
         let steps = input.steps();
+        let failure = input.into_failure();
         // A value with a single owner was just allocated, and is not counted yet.
         match &value {
             Ok(new @ Value::String(text)) if Arc::strong_count(text) == 1 => {
@@ -116,7 +125,24 @@ impl Out {
             _ => {}
         }
         self.spend(steps)?;
+        self.count_failure(failure, self.retracts)?;
         Ok(value?)
+    }
+
+    /// Counts the failure, if any, in a row that is added or retracted, or else stops the query.
+    #[inline]
+    pub(super) fn count_failure(
+        &mut self,
+        failure: Option<EvalError>,
+        retracts: bool,
+    ) -> Result<(), Stop> {
+        let Some(error) = failure else { return Ok(()) };
+        match self.on_failure {
+            OnFailure::Stop => return Err(Stop::Evaluation(error)),
+            OnFailure::CountPermanently if retracts => {}
+            _ => self.failures.add(&error, if retracts { -1 } else { 1 }),
+        }
+        Ok(())
     }
 
     /// Whether the condition is TRUE.
@@ -161,6 +187,11 @@ pub(super) trait Stage: Stateful + Send {
         Ok(Some(time))
     }
 
+    /// Whether it holds results back until the watermark advances.
+    fn awaits_watermark(&self) -> bool {
+        false
+    }
+
     /// The log time at which the next row enters or leaves a filter on the current time.
     fn next_timer(&self) -> Option<(Time, Transition)> {
         None
@@ -194,7 +225,9 @@ pub(super) trait Stage: Stateful + Send {
 pub(super) fn time_of(row: &[Value], column: usize) -> Result<Time, Stop> {
     match row[column] {
         Value::Int(time) => Ok(time),
-        _ => Err(EvalError("a time column is NULL; filter such rows out first".into()).into()),
+        _ => {
+            Err(Stop::Unfit(EvalError("a time column is NULL; filter such rows out first".into())))
+        }
     }
 }
 

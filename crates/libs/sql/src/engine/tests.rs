@@ -4,6 +4,7 @@
 mod formats;
 mod patterns;
 mod sliding;
+mod steps;
 mod zones;
 
 use std::sync::Arc;
@@ -269,7 +270,7 @@ fn an_event_fails_on_arrival_if_a_bound_of_its_window_is_no_timestamp() {
             let sql = format!("SELECT window_end FROM {window} {group}");
             for &time in times {
                 let error = push(&mut start(&sql, Limits::default()), 0, time).expect_err(&sql);
-                assert!(matches!(error, RunError::Evaluation { by_watermark: false, .. }), "{sql}");
+                assert!(matches!(error, RunError::Evaluation { blames_event: true, .. }), "{sql}");
                 push(&mut start(&sql, Limits::default()), 0, time - time.signum() * (1 << 30))
                     .unwrap();
             }
@@ -375,7 +376,12 @@ fn checkpoints_of_the_first_format_still_continue() {
             engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();
         println!("checkpoint {now}");
         let Some(hex) = stored.get(index) else { continue };
-        assert_eq!(now, *hex, "the checkpoint of {sql} has changed");
+        // The fourth byte counts the changes, which steps have reduced. Later parts precede the 8
+        // bytes of the layout.
+        assert!(
+            now[8..].starts_with(&hex[8..hex.len() - 16]),
+            "the checkpoint of {sql} has changed"
+        );
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let checkpoint: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
         restored.restore(&checkpoint).expect(sql);

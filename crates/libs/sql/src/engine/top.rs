@@ -174,6 +174,10 @@ impl TopN {
 }
 
 impl Stage for TopN {
+    fn awaits_watermark(&self) -> bool {
+        self.ranking.emit != Emit::Changes && !self.first.is_empty()
+    }
+
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let Change { kind, row } = change;
         let Some(partition) = self.ranking.locate(&row, port, &mut self.writer)? else {

@@ -2,9 +2,9 @@
 //!
 //! Work is counted from the values alone, so a replay reaches a limit at the same event.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 
-use super::scalar::{Outcome, failure, weight};
+use super::scalar::{EvalError, Outcome, failure, weight};
 use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::Value;
 use crate::zone::Zones;
@@ -28,6 +28,9 @@ pub(crate) struct Input<'a> {
     pace: Option<(&'a Pace, usize)>,
     /// None while a query is planned.
     pub(super) zones: Option<&'a Zones>,
+    /// Whether a call that fails gives NULL, and the first such failure.
+    is_lenient: bool,
+    failure: OnceCell<EvalError>,
 }
 
 impl<'a> Input<'a> {
@@ -41,6 +44,8 @@ impl<'a> Input<'a> {
             reported: Cell::new(0),
             pace: None,
             zones: None,
+            is_lenient: false,
+            failure: OnceCell::new(),
         }
     }
 
@@ -53,6 +58,25 @@ impl<'a> Input<'a> {
     pub(crate) const fn zoned(mut self, zones: &'a Zones) -> Self {
         self.zones = Some(zones);
         self
+    }
+
+    pub(crate) const fn lenient(mut self, is_lenient: bool) -> Self {
+        self.is_lenient = is_lenient;
+        self
+    }
+
+    pub(crate) fn into_failure(self) -> Option<EvalError> {
+        self.failure.into_inner()
+    }
+
+    /// The outcome of a call that has failed. Too much work always ends the evaluation.
+    #[cold]
+    pub(super) fn recover(&self, error: EvalError) -> Outcome {
+        if !self.is_lenient || self.steps() > self.max_steps {
+            return Err(error);
+        }
+        self.failure.get_or_init(|| error);
+        Ok(Value::Null)
     }
 
     /// The work so far. It is above the limit if that has ended an evaluation.

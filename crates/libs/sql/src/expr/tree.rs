@@ -213,11 +213,13 @@ impl Expr {
         let ExprKind::Call(function, arguments) = &self.kind else {
             unreachable!("columns and literals are stored")
         };
-        let outcome = function.code.run(arguments, &self.ty, row);
-        if let Ok(value) = &outcome {
-            row.touch(value);
+        match function.code.run(arguments, &self.ty, row) {
+            Ok(value) => {
+                row.touch(&value);
+                Ok(value)
+            }
+            Err(error) => row.recover(error),
         }
-        outcome
     }
 
     /// The value, if it exists already.

@@ -5,7 +5,8 @@ use super::scalar::{
 };
 use super::tables::{Script, View};
 use crate::expr::Expr;
-use crate::plan::{Aggregation, Call, Plan, Query, SortKey, Step, Timing, Window};
+use crate::plan::{Aggregation, Call, Plan, SortKey, Step, Timing, Window};
+use crate::query::Query;
 use crate::rewrite::build::WINDOW_COLUMNS;
 use crate::value::Type;
 

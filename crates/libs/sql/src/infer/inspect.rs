@@ -13,9 +13,10 @@ use serde_json::value::RawValue;
 use super::averages::truncated;
 use super::json::{Form, children, form, object};
 use super::sample::quoted;
-use crate::decode::{Event, Message};
+use crate::decode::{Event, Message, unframed};
 use crate::parse::MAX_NAME_BYTES;
-use crate::plan::{Query, Step};
+use crate::plan::Step;
+use crate::query::Query;
 use crate::source::{Format, Origin, Source};
 use crate::value::{Column, Type};
 
@@ -121,7 +122,9 @@ impl Inspector {
         self.declared.retain_mut(|check| {
             if selects(&check.source, event) {
                 let data = match check.source.format {
-                    Format::Upsert => Message::of_row(event.data, &check.source.fields).payload,
+                    Format::Upsert => {
+                        Message::of_row(unframed(event.data), &check.source.fields).payload
+                    }
                     _ => event.data,
                 };
                 check.inspect(data);
@@ -212,7 +215,7 @@ impl Inspector {
 }
 
 fn selects(source: &Source, event: &Event<'_>) -> bool {
-    source.selection.matches(event.stream, event.event_type)
+    source.selection.matches(event.stream, event.topic, event.event_type)
 }
 
 impl Declared {

@@ -104,6 +104,7 @@ fn time(text: &str) -> Form {
 
 /// The data of an event, unless it is no JSON object.
 pub(super) fn object(data: &[u8]) -> Option<&RawValue> {
+    let data = crate::decode::unframed(data);
     let value: &RawValue =
         serde_json::from_slice(if data.is_empty() { b"{}" } else { data }).ok()?;
     value.get().starts_with('{').then_some(value)

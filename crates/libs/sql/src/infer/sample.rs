@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 
 use super::json::{Form, children, form, object};
 use crate::decimal::MAX_PRECISION;
+use crate::decode::binary_encoding;
 use crate::parse::{KEYWORDS, MAX_NAME_BYTES, RESERVED};
-use crate::source::IMPLICIT;
 
 /// The most columns, which leaves some for windows; and the most fields of a ROW.
 const MAX_COLUMNS: usize = 500;
@@ -28,9 +28,6 @@ const FIELD_BYTES: usize = 36;
 const METADATA: [&str; 3] =
     ["position BIGINT METADATA", "type STRING METADATA", "event_time TIMESTAMP(3) METADATA"];
 
-const TIMES_COMMENT: &str =
-    "  -- A query of the stream can also name these times. For a source, remove their dashes.\n";
-
 /// What some events of one stream have in common. Its memory is bounded, and the work is linear in
 /// the size of the events.
 ///
@@ -47,6 +44,8 @@ pub struct Sample {
     nested_bytes: usize,
     /// Whether an event was no JSON object.
     has_invalid: bool,
+    /// What the first binary data was.
+    encoding: Option<&'static str>,
 }
 
 /// Fields in the order of their first appearance.
@@ -69,7 +68,7 @@ const TEXT: Shape = Shape::Scalar(Form::Text);
 impl Sample {
     /// Includes the data of an event.
     pub fn add(&mut self, data: &[u8]) {
-        let Self { columns, column_bytes, nested_bytes, has_invalid } = self;
+        let Self { columns, column_bytes, nested_bytes, has_invalid, encoding } = self;
         // `Inspector` reports the fields that are left out.
         let mut add = |name: &str, value: &RawValue| {
             if let Some(shape) = columns.entry(name, MAX_COLUMNS, column_bytes, MAX_COLUMN_BYTES) {
@@ -78,36 +77,42 @@ impl Sample {
         };
         let is_valid = object(data).is_some_and(|data| children(data, &mut add));
         *has_invalid |= !is_valid;
+        if !is_valid && encoding.is_none() {
+            *encoding = binary_encoding(data);
+        }
+    }
+
+    /// Why the data gives no columns although there is some, and how to read it.
+    pub fn note(&self, stream: &str) -> Option<String> {
+        if !self.has_invalid || !self.columns.all.is_empty() {
+            return None;
+        }
+        Some(match self.encoding {
+            Some(encoding) => {
+                format!("in `{stream}`, {encoding}; the column `data_hex` has its bytes")
+            }
+            None => {
+                format!("the data of `{stream}` is no JSON object; the column `data` has its text")
+            }
+        })
     }
 
     /// The statement that declares a source with the name of its stream.
     pub fn source(&self, stream: &str) -> String {
-        self.statement(stream, stream, "")
+        self.statement(stream, stream)
     }
 
-    /// Like `source`, but for people: with the implicit times as comments, and with another name,
-    /// such as `trips_source`, if that of the stream `is_taken`.
+    /// Like `source`, but with another name, such as `trips_source`, if that of the stream `is_taken`.
     pub fn free_source(&self, stream: &str, is_taken: impl Fn(&str) -> bool) -> String {
         // The stem leaves 16 bytes for `_source` and a number.
         let stem = &stream[..stream.floor_char_boundary(MAX_NAME_BYTES - 16)];
         let others = (2_u64..).map(|number| format!("{stem}_source{number}"));
         let mut names = [stream.to_owned(), format!("{stem}_source")].into_iter().chain(others);
         let name = names.find(|name| !is_taken(name)).expect("the names do not end");
-        let mut comments = String::new();
-        for (time, origin) in IMPLICIT {
-            let declaration = format!("{time} {} METADATA", origin.ty());
-            let is_listed = self.columns.all.is_empty() && METADATA.contains(&declaration.as_str());
-            if !is_listed && !self.columns.by_name.contains_key(time) {
-                comments.extend(["  -- ", &declaration, ",\n"]);
-            }
-        }
-        if !comments.is_empty() {
-            comments.insert_str(0, TIMES_COMMENT);
-        }
-        self.statement(&name, stream, &comments)
+        self.statement(&name, stream)
     }
 
-    fn statement(&self, name: &str, stream: &str, comments: &str) -> String {
+    fn statement(&self, name: &str, stream: &str) -> String {
         let mut columns = self.columns.declarations();
         // A source that reads no data accepts all events.
         let skips = self.has_invalid && !columns.is_empty();
@@ -115,7 +120,7 @@ impl Sample {
             columns = METADATA.map(String::from).into();
         }
         format!(
-            "CREATE SOURCE {} (\n{comments}  {}\n) FROM STREAM '{}'{}",
+            "CREATE SOURCE {} (\n  {}\n) FROM STREAM '{}'{}",
             quoted(name),
             columns.join(",\n  "),
             stream.replace('\'', "''"),

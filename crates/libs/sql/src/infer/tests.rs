@@ -219,13 +219,14 @@ fn a_source_gets_a_free_name() {
 }
 
 #[test]
-fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
+fn the_own_fields_of_events_can_be_named_but_are_not_part_of_a_star() {
     let mut catalog = Catalog::default();
     catalog.define(&inferred(&[r#"{"n": 1}"#])).unwrap();
     catalog.define("CREATE SOURCE own (n INT, event_time STRING) FROM STREAM 'own'").unwrap();
-    let sources = ["t".to_owned(), "own".to_owned()];
-    assert!(catalog.offer_times(&sources) && !catalog.offer_times(&sources));
+    catalog.define("CREATE VIEW typed AS SELECT n FROM own WHERE type = 'A'").unwrap();
     for (sql, expected) in [
+        ("SELECT *, key, data FROM typed JOIN t USING (n)", "n INT, key STRING, data STRING"),
+        ("SELECT stream, MAX(position) AS p FROM own GROUP BY stream", "stream STRING, p BIGINT"),
         ("SELECT *, t.* FROM t WHERE record_time > event_time", "n BIGINT, n0 BIGINT"),
         ("SELECT x.event_time FROM t AS x (m)", "event_time TIMESTAMP(3)"),
         ("SELECT event_time FROM t JOIN own USING (n)", "event_time STRING"),
@@ -237,8 +238,8 @@ fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
         assert_eq!(Vec::from_iter(columns).join(", "), expected, "{sql}");
     }
     for (sql, hint) in [
-        ("SELECT eventtime FROM t", "did you mean `event_time`?"),
-        ("SELECT positon FROM t", "declare `position BIGINT METADATA`"),
+        ("SELECT eventtime FROM t", "select `event_time`"),
+        ("SELECT position FROM typed", "select `position` directly from its source"),
         ("SELECT record_time FROM t, own", "write `t.record_time` or `own.record_time`"),
     ] {
         let error = catalog.query(sql).unwrap_err();

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use super::join::equation;
 use super::scalar::all_of;
 use crate::expr::Expr;
-use crate::plan::{JoinKind, Plan, Query, Step, Timing};
+use crate::plan::{JoinKind, Plan, Step, Timing};
+use crate::query::Query;
 
 /// A set of inputs, as bits.
 type Inputs = u128;

@@ -229,7 +229,11 @@ impl Facts {
                 let positions = fields.filter(|(field, _)| field.origin == Origin::Position);
                 positions.for_each(|(_, position)| self.add(&[*position], &[identity]));
             }
-            Step::View(view) => self.add_key(&rows.at(&view.key), identity),
+            Step::View(view) => {
+                if let Some(key) = &view.key {
+                    self.add_key(&rows.at(key), identity);
+                }
+            }
             Step::Upsert { key, is_primary: true, .. } => self.add_key(&rows.at(key), identity),
             Step::Values(values) if values.len() < 2 => self.add(&[], &[identity]),
             Step::Values(values) => {

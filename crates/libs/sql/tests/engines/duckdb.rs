@@ -47,7 +47,7 @@ fn generated_queries_give_the_results_of_duckdb() {
 #[test]
 fn joins_in_any_written_order_and_subqueries_over_them_give_the_results_of_duckdb() {
     let Some(mut duckdb) = DuckDb::start() else { return };
-    let events = Events::first(24, 0);
+    let events = Events::first(24, 1, 0);
     duckdb.run(&events.tables).expect("the events can be loaded");
     let mut rows = 0;
     for seed in 0..48 {

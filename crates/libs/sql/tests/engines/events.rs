@@ -27,11 +27,12 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn generate(seed: u64) -> Self {
-        Self::first(70, seed)
+        Self::first(70, 1, seed)
     }
 
-    /// The same with another number of events. Fewer are a prefix of more.
-    pub(crate) fn first(count: usize, seed: u64) -> Self {
+    /// The same with another number of events. Fewer are a prefix of more. Each `write` of them
+    /// share their record time, as those of an atomic write do.
+    pub(crate) fn first(count: usize, write: usize, seed: u64) -> Self {
         let dice = Dice::new(!seed);
         // A watermark exactly 1 ms before an event can close the session that the event would touch, as
         // in Flink. Without late events, the delay therefore keeps watermarks off the grid.
@@ -41,10 +42,14 @@ impl Events {
         // Some events happen before 1970.
         let age = dice.pick(&[0, 0, 0, START + 20_000]);
         let mut now = START;
+        let mut recorded = START;
         let mut events = Vec::new();
         let mut rows = Vec::new();
         for position in 1..=count {
             now += dice.pick(&[0, 0, 250, 250, 500, 500, 1000, 3000]);
+            if (position - 1) % write == 0 {
+                recorded = now;
+            }
             let jitter = if late && disorder > 0 { dice.pick(&[-1, 0, 0, 1]) } else { 0 };
             let ts = now - age - dice.between(0, disorder / 250) * 250 + jitter;
             let [k, n, d, f, s, ok, t] = [
@@ -60,10 +65,10 @@ impl Events {
             let stream = dice.pick(&["a", "b"]);
             rows.push(format!(
                 "({k}, {n}, {d}, {f}, {s}, {ok}, epoch_ms({t}::BIGINT), epoch_ms({ts}), {position}, \
-                 epoch_ms({now}), '{stream}')"
+                 epoch_ms({recorded}), '{stream}')"
             ));
             let data = json!({"k": k, "n": n, "d": d, "f": f, "s": s, "ok": ok, "t": t, "ts": ts});
-            events.push((stream.to_owned(), now, data.to_string()));
+            events.push((stream.to_owned(), recorded, data.to_string()));
         }
         let mut tables = format!(
             "CREATE OR REPLACE TABLE log ({}, pos BIGINT, pt TIMESTAMP, stream STRING);

@@ -181,7 +181,7 @@ impl Api {
     /// that carries no watch. It outlasts an outage for lack of a leader for `leaderless`.
     #[must_use]
     pub fn stream_end(&self, call: Call, leaderless: Duration) -> Updates<Infallible> {
-        let scope = StreamScope { needs: Needs::Nothing, ..self.guarded_scope(call, Vec::new()) };
+        let scope = StreamScope { needs: Needs::Nothing, ..self.guarded_scope(call) };
         let outage = self.node.outages().wait_tolerating(leaderless);
         updates(scope, async move |_| Err(outage.await))
     }

@@ -58,7 +58,7 @@ impl Api {
         R: Send + 'static,
         F: Future<Output = Result<R, Refusal>> + Send + 'static,
     {
-        let scope = self.guarded_scope(call.clone(), Vec::new());
+        let scope = self.guarded_scope(call.clone());
         let renewals = Arc::clone(&call.budgets.overload.reserve);
         let tenant = call.tenant;
         let api = Arc::clone(self);

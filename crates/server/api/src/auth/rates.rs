@@ -421,10 +421,14 @@ mod tests {
         for op in Op::all().chain(named) {
             let now = Instant::now();
             let accounts = &mut accounts(1, now);
-            // Put streams and Kafka's batches pass `admit_batch`, and the other two `reserve`.
+            // Put streams and Kafka's batches pass `admit_batch`, and the others `reserve`.
             let is_counted_earlier = matches!(
                 op,
-                Op::PutBatch(_) | Op::Produce(_) | Op::CommitQuery(_) | Op::SaveKafkaGroup(_)
+                Op::PutBatch(_)
+                    | Op::Produce(_)
+                    | Op::CommitQuery(_)
+                    | Op::CommitQueries(_)
+                    | Op::SaveKafkaGroup(_)
             );
             for home in ["a", "/"] {
                 let limited = (0..200).find_map(|_| offer(accounts, &op, home, now));

@@ -93,7 +93,11 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
             _ => format!("{kind} {name:?} is paused"),
         };
         let finding = Finding::new(ProblemCode::QueryPaused, name, (Kind::Sql, name), summary);
-        let exact = streams.inputs.iter().map(Names::exact);
+        let mut named = Vec::new();
+        for input in &streams.inputs {
+            named.extend(view.source_streams(input)?);
+        }
+        let exact = named.iter().map(Names::exact);
         let inputs = exact.chain(streams.input_prefixes.iter().map(Names::prefix));
         let reader = view.definition_of_query(&query)?;
         let used = match reader {
@@ -101,6 +105,12 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
             _ => Vec::new(),
         };
         page.report(finding.quoting(&reason, inputs).quoting_rows_of(&used));
+    }
+    for (name, failed) in view.failing_views()? {
+        let summary = format!("materialized view {name:?} uses NULL for expressions that fail");
+        let finding =
+            Finding::new(ProblemCode::ViewExpressionFailing, &name, (Kind::Sql, &name), summary);
+        page.report(finding.with("failed", failed));
     }
     Ok(None)
 }

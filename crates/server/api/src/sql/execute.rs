@@ -66,10 +66,10 @@ impl Watch for ExecuteRequest {
             }
         };
 
-        let mut scope = match &planned {
-            Planned::Select(_, wanted) => api.guarded_scope(call.clone(), wanted.clone()),
-            _ => api.scope(call.clone()),
-        };
+        let mut scope = api.scope(call.clone());
+        if let Planned::Select(_, wanted) = &planned {
+            scope.guard = Some(Arc::new(api.guard(&call, None, wanted.clone())));
+        }
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
         let drain = mem::take(&mut scope.drain);
         if !matches!(&planned, Planned::Select(query, _) if query.is_continuous()) {

@@ -5,24 +5,25 @@
 //! asks. A materialized view, and a query that reads one, sleeps until its own input changes, and then
 //! reads without a delay.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+};
 
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use crate::sql_pool::Pool;
-use quorate_persistent_query::{Batch, ViewReader};
+use quorate_persistent_query::{Batch, EventReader, Partitions, ViewReader};
 use quorate_proto::{
     command::v1::{AdvanceTime, Reason, Refusal, ViewCursor, command::Op},
-    event::v1::EventFilter,
-    refusal,
+    refusal, split_partition,
 };
 use quorate_replica::{Handle, streaming::catch_up};
 use quorate_sql::Selection;
-use quorate_state_machine::{Block, Error, EventPage, Head, View};
-use quorate_store::StoreError;
+use quorate_state_machine::{Block, Error, EventPage, Head, StoredEvent};
 use quorate_types::{KeyRange, LogIndex, Position};
 
-/// The approximate size of a batch, in bytes; one event may exceed it.
+/// The approximate size of a batch, in bytes; one atomic write may exceed it.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// The maximum number of batches of the feed that one step reads.
@@ -42,9 +43,12 @@ const TIME_DELAY: Duration = Duration::from_millis(250);
 const VIEW_CHECKS_MAX: u32 = 5;
 const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// [`Batch::trimmed`] and [`Batch::removed_tombstone`].
+/// Events, before the sources select among them.
 #[derive(Default)]
-struct Removed {
+struct Page {
+    events: EventPage<StoredEvent>,
+    partitions: Partitions,
+    /// [`Batch::trimmed`] and [`Batch::removed_tombstone`].
     trimmed: u64,
     tombstone: u64,
 }
@@ -54,7 +58,7 @@ struct Removed {
 pub struct Input {
     node: Handle,
     pool: Pool,
-    selections: Arc<[Selection]>,
+    reader: EventReader,
     follows_log_time: bool,
     position: u64,
     /// The last version that was read of each stream that a source names, to detect trimming.
@@ -80,14 +84,14 @@ impl Input {
     pub fn new(
         node: Handle,
         pool: &Pool,
-        selections: Vec<Selection>,
+        reader: EventReader,
         after: u64,
         follows_log_time: bool,
     ) -> Self {
         Self {
             node,
             pool: pool.clone(),
-            selections: selections.into(),
+            reader,
             follows_log_time,
             position: after,
             versions: BTreeMap::new(),
@@ -124,13 +128,13 @@ impl Input {
     }
 
     /// Resumes a query that has read these versions on another node. No later event may be missing.
-    pub(crate) fn resume_after(self, versions: Vec<(String, u64)>) -> Self {
-        Self { versions: versions.into_iter().collect(), ..self }
+    pub(crate) fn resume_after(self, versions: BTreeMap<String, u64>) -> Self {
+        Self { versions, ..self }
     }
 
-    /// The last version that was read of each named stream, in the order of the names.
-    pub(crate) fn versions(&self) -> Vec<u64> {
-        self.versions.values().copied().collect()
+    /// The last version that was read of each named stream.
+    pub(crate) fn versions(&self) -> BTreeMap<String, u64> {
+        self.versions.clone()
     }
 
     /// How far the materialized views were read.
@@ -158,8 +162,11 @@ impl Input {
         }
         // Events after this head are recorded at its time or later.
         let head = self.head().await?;
-        let (mut page, removed) = match self.live() {
-            Some(page) => (page, Removed::default()),
+        let Page { events: page, partitions, trimmed, tombstone } = match self.live() {
+            Some(events) => {
+                let partitions = self.node.read(None, |view| self.reader.partitions(view)).await?;
+                Page { events, partitions, ..Page::default() }
+            }
             None => self.history().await?,
         };
         // The page may have events after the first head.
@@ -168,26 +175,29 @@ impl Input {
         } else {
             i64::try_from(self.head().await?.time_of_day().as_millis()).ok()
         };
-        let mut read = Vec::new();
-        for name in stream_names(&self.selections) {
-            let events = page.events.iter().filter(|event| event.stream == name);
-            read.push((name, Vec::from_iter(events.map(|event| (event.position, event.version)))));
-        }
-        let selections = &self.selections;
-        page.events.retain(|e| selections.iter().any(|of| of.matches(&e.stream, &e.r#type)));
-        let is_at_head = page.through >= head.position.value();
+        let is_named = |event: &&StoredEvent| {
+            let topic = partitions.topic_of(event.stream());
+            self.reader
+                .selections()
+                .iter()
+                .any(|of| !of.prefix && of.has_stream(event.stream(), topic))
+        };
+        // The state machine records what a persistent query misses.
+        let named = match self.query {
+            Some(_) => Vec::new(),
+            None => page.events.iter().filter(is_named).cloned().collect(),
+        };
+        let EventPage { through, more, .. } = page;
+        let is_at_head = through >= head.position.value();
         let time = i64::try_from(head.time_of_day().as_millis()).ok();
         let mut batch = Batch {
-            events: page.events.into(),
-            position: page.through,
             log_time: if is_at_head { time } else { None },
             time_max,
             // The events that the feed lacks may never wake an input that sleeps.
-            caught_up: is_at_head || (self.sleeps && !page.more),
-            more: page.more,
-            trimmed: removed.trimmed,
-            removed_tombstone: removed.tombstone,
-            ..Batch::default()
+            caught_up: is_at_head || (self.sleeps && !more),
+            trimmed,
+            removed_tombstone: tombstone,
+            ..self.reader.select(page, partitions)
         };
         if !self.views.is_empty() {
             let node = self.node.clone();
@@ -201,19 +211,26 @@ impl Input {
         {
             return Err(refusal(Reason::QueryFailed, format!("{gap}: start the query again")));
         }
-        // The merge with views may have ended the batch early. Later events do not count as read.
-        for (name, events) in read {
-            let waiting = events.iter().find(|(position, _)| *position > batch.position);
-            let version = waiting.map(|(_, next)| next - 1).or(events.last().map(|last| last.1));
-            self.versions.extend(version.map(|version| (name.to_owned(), version)));
-        }
+        self.record_versions(&named, batch.position);
         // The state is a moment ahead of the feed, so the end of the feed is a reason to wait too.
         self.caught_up_at = (!batch.more).then(|| (Instant::now(), head.index));
-        self.reads_feed |= !page.more;
-        self.scanned = Some(batch.position).filter(|&position| position >= page.through);
+        self.reads_feed |= !more;
+        self.scanned = Some(batch.position).filter(|&position| position >= through);
         self.position = batch.position;
         self.views = batch.views.clone();
         Ok(batch)
+    }
+
+    /// Records how far the streams of these events are read. The merge with views may have ended their
+    /// batch early, at `position`.
+    fn record_versions(&mut self, events: &[StoredEvent], position: u64) {
+        let (read, waiting) =
+            events.split_at(events.partition_point(|event| event.position <= position));
+        let mut versions = BTreeMap::new();
+        versions.extend(read.iter().map(|event| (event.stream(), event.version)));
+        versions.extend(waiting.iter().rev().map(|event| (event.stream(), event.version - 1)));
+        self.versions
+            .extend(versions.into_iter().map(|(stream, version)| (stream.to_owned(), version)));
     }
 
     async fn head(&self) -> Result<Head, Refusal> {
@@ -242,15 +259,17 @@ impl Input {
 
     /// Waits until a selected stream may have an event that the query has not read.
     async fn wait_for_events(&self) {
-        let range = |of: &Selection| {
-            if of.prefix {
-                KeyRange::prefix(of.stream.as_bytes())
-            } else {
-                KeyRange::single(of.stream.as_bytes())
-            }
-        };
         let feed = self.node.feed();
-        let streams = Vec::from_iter(self.selections.iter().map(range));
+        let mut streams = Vec::new();
+        for Selection { stream, prefix, .. } in self.reader.selections() {
+            if *prefix {
+                streams.push(KeyRange::prefix(stream.as_bytes()));
+            } else {
+                // The name may be that of a topic, now or later.
+                streams.push(KeyRange::single(stream.as_bytes()));
+                streams.push(KeyRange::prefix(format!("{stream}:").as_bytes()));
+            }
+        }
         if streams.is_empty() {
             return pending().await;
         }
@@ -305,7 +324,7 @@ impl Input {
     }
 
     /// The next events of the selected streams from the feed, if it still has them.
-    fn live(&self) -> Option<EventPage> {
+    fn live(&self) -> Option<EventPage<StoredEvent>> {
         if !self.reads_feed {
             return None;
         }
@@ -315,20 +334,28 @@ impl Input {
         let mut page = EventPage { through: self.position, more, ..EventPage::default() };
         let mut bytes = 0;
         for batch in &batches {
-            for event in batch.events.iter().flat_map(Block::events) {
-                if event.position <= self.position {
-                    continue;
+            for block in
+                batch.events.iter().filter(|block| *block.positions().end() > self.position)
+            {
+                if bytes >= BATCH_BYTES && block.write_position() == *block.positions().start() {
+                    return Some(EventPage {
+                        through: block.write_position() - 1,
+                        more: true,
+                        ..page
+                    });
                 }
-                if bytes >= BATCH_BYTES {
-                    return Some(EventPage { through: event.position - 1, more: true, ..page });
-                }
-                let stream = event.stream();
-                let kind = event.kind();
-                if self.selections.iter().any(|of| of.stream == stream || of.matches(stream, kind))
+                // Whether the stream really is a partition is checked afterwards.
+                let (topic, _) = split_partition(block.stream());
+                if self
+                    .reader
+                    .selections()
+                    .iter()
+                    .any(|of| of.has_stream(block.stream(), Some(topic)))
                 {
-                    bytes += event.size();
-                    // The read of history reports a failure.
-                    page.events.push(event.decode().ok()?);
+                    let before = page.events.len();
+                    page.events
+                        .extend(block.events().filter(|event| event.position > self.position));
+                    bytes += block.stored_bytes() + size_of_val(&page.events[before..]);
                 }
             }
             page.through = batch.position.value();
@@ -337,24 +364,26 @@ impl Input {
     }
 
     /// The next events of the selected streams from the state, and what is missing there.
-    async fn history(&mut self) -> Result<(EventPage, Removed), Refusal> {
+    async fn history(&mut self) -> Result<Page, Refusal> {
         let node = self.node.clone();
-        let selections = Arc::clone(&self.selections);
+        let reader = self.reader.clone();
         let after = self.position;
         let mut versions = self.versions.clone();
         let query = self.query;
         let mut ends = self.ends.clone();
         let read = move || -> Result<_, Error> {
             let view = node.view();
-            let page = read_page(&view, &selections, after)?;
+            let events = reader.page(&view, after, BATCH_BYTES)?;
+            let mut page =
+                Page { events, partitions: reader.partitions(&view)?, ..Page::default() };
             if let Some(query) = query {
-                let removed = Removed {
-                    trimmed: view.query_trimmed(query)?,
-                    tombstone: view.query_removed_tombstone(query)?,
-                };
-                return Ok((page, versions, ends, removed));
+                page.trimmed = view.query_trimmed(query)?;
+                page.tombstone = view.query_removed_tombstone(query)?;
+                return Ok((page, versions, ends));
             }
-            for name in stream_names(&selections) {
+            // The partitions of a topic that was deleted meanwhile are checked too.
+            let named = reader.named_streams(&view)?.into_iter().chain(versions.keys().cloned());
+            for name in &BTreeSet::from_iter(named) {
                 let bounds = view.stream_bounds(name)?;
                 let read =
                     *versions.entry(name.to_owned()).or_insert(bounds.first.saturating_sub(1));
@@ -370,47 +399,15 @@ impl Input {
                     );
                     return Err(refusal.into());
                 }
-                if !page.more {
+                if !page.events.more {
                     versions.insert(name.to_owned(), bounds.last);
                 }
             }
-            Ok((page, versions, ends, Removed::default()))
+            Ok((page, versions, ends))
         };
-        let (page, versions, ends, removed) = catch_up(&self.node, read).await?;
+        let (page, versions, ends) = catch_up(&self.node, read).await?;
         self.versions = versions;
         self.ends = ends;
-        Ok((page, removed))
+        Ok(page)
     }
-}
-
-/// At least the selected events after a position, and all those of named streams.
-fn read_page(view: &View, selections: &[Selection], after: u64) -> Result<EventPage, StoreError> {
-    let named = stream_names(selections);
-    let prefixes = stream_prefixes(selections);
-    let mut page = match view.merged_page(&named, &prefixes, after, BATCH_BYTES)? {
-        Some(page) => page,
-        None => {
-            let filter = |of: &Selection| EventFilter {
-                stream_prefix: of.stream.clone(),
-                types: if of.prefix { of.types.clone() } else { Vec::new() },
-                tags: Vec::new(),
-            };
-            let filters: Vec<_> = selections.iter().map(filter).collect();
-            let all = quorate_state_machine::Selection { filters: &filters, ..Default::default() };
-            view.event_page(&all, after + 1, usize::MAX, BATCH_BYTES)?
-        }
-    };
-    if !page.more {
-        page.through = after.max(view.head()?.position.value());
-    }
-    Ok(page)
-}
-
-/// The streams that are selected by their whole names.
-fn stream_names(selections: &[Selection]) -> Vec<&str> {
-    selections.iter().filter(|of| !of.prefix).map(|of| of.stream.as_str()).collect()
-}
-
-fn stream_prefixes(selections: &[Selection]) -> Vec<&str> {
-    selections.iter().filter(|of| of.prefix).map(|of| of.stream.as_str()).collect()
 }

@@ -5,7 +5,7 @@
 //! The state is in this node's memory only, and ends with the call; `resume.rs` builds it again
 //! elsewhere.
 
-use std::{mem, pin::pin};
+use std::{collections::BTreeMap, mem, pin::pin};
 
 use prost::Message as _;
 use tokio::time::{Duration, Instant, timeout};
@@ -15,19 +15,19 @@ use crate::{
         input::Input,
         query_state::{JobResult, Output, QueryState, StateOptions},
         show::response,
-        views::{Pauses, PinnedRows},
+        views::{InputMonitor, PinnedRows},
     },
     sql_pool::{Lease, Pool},
 };
 use quorate_metrics::QueryKind;
-use quorate_persistent_query::{Batch, ViewReader};
+use quorate_persistent_query::{Batch, EventReader, ViewReader};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
     sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
 };
 use quorate_replica::{Handle, streaming::Queue};
-use quorate_sql::{Query, Selection};
+use quorate_sql::Query;
 
 /// How often a query reports its progress while it catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,15 +38,15 @@ pub(crate) struct Interactive {
     pool: Pool,
     header: pb::Header,
     notes: Vec<String>,
-    selections: Vec<Selection>,
+    events: EventReader,
     /// The versions of the named streams at which a resumed query starts.
-    versions: Vec<(String, u64)>,
+    versions: BTreeMap<String, u64>,
     /// The materialized views that a continuous query follows.
     views: ViewReader,
     follows_views: bool,
     /// Whether the query is continuous, and log time alone can change its result.
     follows_log_time: bool,
-    pauses: Pauses,
+    monitor: InputMonitor,
     /// The query's state; `None` while a job owns it.
     work: Option<Box<QueryState>>,
 }
@@ -57,7 +57,7 @@ pub(super) struct SelectOptions {
     /// The statements of the query's inferred sources.
     pub(super) inferred: Vec<String>,
     pub(super) notes: Vec<String>,
-    pub(super) pauses: Pauses,
+    pub(super) monitor: InputMonitor,
     pub(super) state: StateOptions,
 }
 
@@ -70,12 +70,11 @@ struct Reported {
 impl Interactive {
     /// Prepares a query; call it on the pool.
     pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: SelectOptions) -> Self {
-        let SelectOptions { inferred, notes, pauses, state } = selected;
+        let SelectOptions { inferred, notes, monitor, state } = selected;
         let (position, versions) =
-            state.delivery.as_ref().map(|delivery| delivery.start(query)).unwrap_or_default();
+            state.delivery.as_ref().map(|delivery| delivery.start()).unwrap_or_default();
         let views =
             state.delivery.as_ref().map(|delivery| delivery.views(query)).unwrap_or_default();
-        let selections = query.selections();
         let key = if query.is_updating() { query.key().unwrap_or_default() } else { &[] };
         let memory_bytes = pool.limits().query_memory;
         let header = pb::Header {
@@ -93,10 +92,10 @@ impl Interactive {
             pool,
             header,
             notes,
-            selections,
+            events: EventReader::new(query),
             versions,
             views,
-            pauses,
+            monitor,
             work: Some(Box::new(work)),
         }
     }
@@ -128,11 +127,10 @@ impl Interactive {
         node: Handle,
         queue: Queue<ExecuteResponse>,
     ) -> Result<(), Refusal> {
-        let selections = mem::take(&mut self.selections);
+        let events = mem::take(&mut self.events);
         let after = self.work().position;
-        let mut input =
-            Input::new(node.clone(), &self.pool, selections, after, self.follows_log_time)
-                .resume_after(mem::take(&mut self.versions));
+        let mut input = Input::new(node.clone(), &self.pool, events, after, self.follows_log_time)
+            .resume_after(mem::take(&mut self.versions));
         if !self.header.continuous {
             input = input.bounded();
         }
@@ -150,7 +148,7 @@ impl Interactive {
         // The state may be over its limit, so it must not wait for the client.
         self.pool.discard(self.work.take());
         if let Some(progress) = progress {
-            send(&queue, progress).await?;
+            send(&queue, self.completed(progress)).await?;
         }
         end
     }
@@ -170,6 +168,9 @@ impl Interactive {
                 JobResult::Input => {
                     self.end_batch(queue, input, &mut reported).await?;
                     let batch = self.next_batch(node, queue, input, &mut reported.progress).await?;
+                    if batch.partitions != self.work().batch.partitions {
+                        self.monitor.authorize(&batch.partitions)?;
+                    }
                     self.work().accept(batch)?;
                 }
             }
@@ -190,7 +191,7 @@ impl Interactive {
             is_replaying = delivery.is_replaying();
         }
         let batch = &self.work().batch;
-        if batch.is_split {
+        if batch.split.is_some() {
             return Ok(());
         }
         let awaits_view = !batch.more && !batch.views.is_empty();
@@ -208,12 +209,13 @@ impl Interactive {
             // A bounded query may still find the column in a later event.
             let is_live = progress.caught_up && self.work().end.is_none();
             *reported = Reported { progress, at: Instant::now() };
-            send(queue, self.work().report(is_live)).await?;
+            let report = self.work().report(is_live);
+            send(queue, self.completed(report)).await?;
         }
         Ok(())
     }
 
-    /// Waits for a batch that needs a job. Meanwhile, reports paused views and the loss of the leader.
+    /// Waits for a batch that needs a job. Meanwhile, reports what views lack and the loss of the leader.
     async fn next_batch(
         &mut self,
         node: &Handle,
@@ -227,10 +229,10 @@ impl Interactive {
         loop {
             let mut next = pin!(input.next());
             let batch = loop {
-                let notes = self.pauses.due_notes();
+                let notes = if self.follows_views { self.monitor.due_notes() } else { Vec::new() };
                 if !notes.is_empty() {
-                    reported.caught_up = false;
-                    let progress = response(Part::Progress(reported.clone()));
+                    reported.caught_up &= !self.monitor.has_paused_view();
+                    let progress = self.completed(response(Part::Progress(reported.clone())));
                     send(queue, ExecuteResponse { notes, ..progress }).await?;
                 }
                 if let Ok(batch) = timeout(PROGRESS_INTERVAL, &mut next).await {
@@ -240,7 +242,7 @@ impl Interactive {
                 let is_live = caught_up && node.leader().is_some();
                 if caught_up && reported.caught_up != is_live {
                     reported.caught_up = is_live;
-                    send(queue, response(Part::Progress(reported.clone()))).await?;
+                    send(queue, self.completed(response(Part::Progress(reported.clone())))).await?;
                 }
             };
             let is_idle = skips_empty && batch.is_empty();
@@ -294,6 +296,14 @@ impl Interactive {
             queue.resize(slot, response.encoded_len()).send(response);
         }
         next
+    }
+
+    /// A report of progress, with the counts of the query's views.
+    fn completed(&self, mut response: ExecuteResponse) -> ExecuteResponse {
+        if let Some(Part::Progress(progress)) = &mut response.part {
+            self.monitor.complete(progress);
+        }
+        response
     }
 
     fn work(&mut self) -> &mut QueryState {

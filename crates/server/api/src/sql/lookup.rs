@@ -11,7 +11,7 @@ use crate::{
         Read,
         views::{is_readable, result_time_ms},
     },
-    sql::views::pause_note,
+    sql::notes,
 };
 use quorate_persistent_query::{argument, stored_view};
 use quorate_proto::{
@@ -42,7 +42,7 @@ impl Read for GetRowsRequest {
 
     fn run_short(&self, view: &View) -> Option<Result<GetRowsResponse, Refusal>> {
         match find(view, &self.view) {
-            Ok(found) if self.key.len() < found.key.len() => None,
+            Ok(found) if found.hidden_key || self.key.len() < found.key.len() => None,
             found => Some(found.and_then(|found| read(view, found, self))),
         }
     }
@@ -97,7 +97,7 @@ fn read(
     }
     let (rows, next) = if start.len() > VIEW_KEY_BYTES_MAX {
         (Vec::new(), None)
-    } else if values.len() == found.key.len() {
+    } else if values.len() == found.key.len() && !found.hidden_key {
         (Vec::from_iter(view.view_row(id, &prefix).map_err(to_refusal)?), None)
     } else {
         let size = Some(request.page_size).filter(|size| (1..PAGE_ROWS_MAX).contains(size));
@@ -108,13 +108,15 @@ fn read(
         (page.rows.into_iter().map(|(_, json)| json).collect(), page.next)
     };
     let token = next.map(|key| [&id.to_be_bytes()[..], &key[..]].concat());
+    let omissions = view.omissions(id, state.position).map_err(to_refusal)?;
     Ok(GetRowsResponse {
         columns: found.columns,
         rows: rows.iter().map(|json| String::from_utf8_lossy(json).into_owned()).collect(),
         position: state.position,
         log_time: Some(LogTime::from_millis(result_time_ms(view, name, &state)?).to_timestamp()),
         next_page_token: token.unwrap_or_default().into(),
-        notes: Vec::from_iter(pause_note(name, &state)),
+        notes: notes::of_view(name, &state, &omissions).into_iter().map(|(_, note)| note).collect(),
+        omissions: Some(omissions),
     })
 }
 

@@ -7,6 +7,7 @@ mod grants;
 mod input;
 mod interactive;
 mod lookup;
+mod notes;
 mod plan;
 mod query_state;
 mod resume;

@@ -14,20 +14,21 @@ use crate::{
         show,
         streams::Streams,
         temporaries,
-        views::{Pauses, PinnedRows},
+        views::{InputMonitor, PinnedRows},
     },
     sql_pool::Lease,
 };
 use quorate_persistent_query::{Definitions, at_start, invalid_sql, start_after};
 use quorate_proto::{
-    command::v1::{Refusal, command::Op},
+    command::v1::{Reason, Refusal, command::Op},
+    refusal,
     sql::v1::{Column, ExecuteRequest, ExecuteResponse, ObjectKind, execute_response::Part},
 };
 use quorate_replica::to_refusal;
 use quorate_sql::{
     Catalog, Inspector, Object, Query, SqlError, SqlErrorKind, Statement, is_read_only, is_stored,
 };
-use quorate_state_machine::{RequiredAccess, Requires, SQL_BYTES_MAX, View, definition_not_found};
+use quorate_state_machine::{Requires, SQL_BYTES_MAX, View, definition_not_found};
 
 /// The maximum number of streams without a source in one statement. Each costs a sample and another
 /// planning.
@@ -40,9 +41,9 @@ pub(super) enum Planned {
     Responses(Vec<ExecuteResponse>),
     /// A command, and the notes to send if it succeeds.
     Change(Box<Op>, Vec<String>),
-    Select(Box<Interactive>, Vec<RequiredAccess<'static>>),
+    Select(Box<Interactive>, grants::Reads),
     /// A SELECT that must wait for these materialized views.
-    Behind(Vec<String>, Vec<RequiredAccess<'static>>),
+    Behind(Vec<String>, grants::Reads),
     Streams,
 }
 
@@ -56,6 +57,8 @@ struct Planner<'a> {
     definitions: Definitions,
     /// The names of the local definitions that are not temporary.
     inferred: Vec<String>,
+    /// Why some of them have no columns of their data.
+    sample_notes: Vec<String>,
 }
 
 pub(super) fn plan(
@@ -76,7 +79,18 @@ pub(super) fn plan(
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };
     let inferred = Vec::new();
-    let planned = Planner { api, call, request, lease, view, streams, definitions, inferred }.run();
+    let planned = Planner {
+        api,
+        call,
+        request,
+        lease,
+        view,
+        streams,
+        definitions,
+        inferred,
+        sample_notes: Vec::new(),
+    }
+    .run();
     lease.check().and(planned)
 }
 
@@ -145,6 +159,7 @@ impl Planner<'_> {
                 let op = self.definitions.change(sql, &change, request_id)?;
                 let mut op = op.expect("these statements change the catalog");
                 self.set_starts(&mut op, &change)?;
+                self.check_compaction(&op, &change)?;
                 return Ok(Planned::Change(Box::new(op), notes));
             }
         };
@@ -168,6 +183,25 @@ impl Planner<'_> {
                 }
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Refuses the new version of a view if it counts events of which compaction has removed some. The
+    /// state machine checks the other kinds of retention.
+    fn check_compaction(&self, op: &Op, statement: &Statement) -> Result<(), Refusal> {
+        if let Op::CreateDefinition(create) = op
+            && let Statement::CreateMaterialized { name, or_replace: true, query, .. } = statement
+            && self.definitions.get(name).is_some_and(|old| old.sql != self.request.sql.trim())
+            && !create.options.unwrap_or_default().skip_trimmed()
+            && let Some(stream) = self.streams.first_compacted(query).map_err(to_refusal)?
+        {
+            let message = format!(
+                "compaction has removed events of {stream:?}, so a new version of {name:?} would lack \
+                 their totals: create a second view, or accept the loss by WITH ('on-trimmed' = 'skip') \
+                 before AS"
+            );
+            return Err(refusal(Reason::QueryFailed, message));
         }
         Ok(())
     }
@@ -201,10 +235,6 @@ impl Planner<'_> {
                 Err(error) => error,
             };
             let Some(name) = error.missing.clone() else {
-                // A statement that is valid without the implicit times keeps its meaning and plan.
-                if self.definitions.offer_times(&self.inferred) {
-                    continue;
-                }
                 if let Some(name) = self.inferred.first()
                     && error.kind == SqlErrorKind::NeedsTimeAttribute
                 {
@@ -213,7 +243,11 @@ impl Planner<'_> {
                          DESCRIBE STREAM `{name}` prints"
                     );
                 }
-                if error.kind == SqlErrorKind::UnknownColumn {
+                if matches!(
+                    error.kind,
+                    SqlErrorKind::UnknownColumn | SqlErrorKind::UnknownMetadata { .. }
+                ) {
+                    error.message.extend(self.sample_notes.iter().map(|note| format!("; {note}")));
                     error.message += &show::replacement_hint(self.view, &self.request.sql)?;
                 }
                 return Err(self.refuse(error));
@@ -241,7 +275,9 @@ impl Planner<'_> {
                      CREATE SOURCE that DESCRIBE STREAM `{name}` prints, or use one with a PREFIX"
                 );
             } else {
-                let sql = self.streams.infer(&name).map_err(to_refusal)?.source(&name);
+                let sample = self.streams.infer(&name).map_err(to_refusal)?;
+                self.sample_notes.extend(sample.note(&name));
+                let sql = sample.source(&name);
                 self.inferred.push(self.definitions.add_local(&sql).map_err(invalid_sql)?);
                 continue;
             }
@@ -253,20 +289,12 @@ impl Planner<'_> {
         match statement {
             Statement::Select(query) | Statement::Explain(query) => Ok([
                 query.notes().to_vec(),
+                if query.reads_raw_data() { Vec::new() } else { self.sample_notes.clone() },
                 self.streams.missing_notes(&query.selections()).map_err(to_refusal)?,
             ]
             .concat()),
             Statement::Create { object: Object::Source, selections, .. } => {
                 self.streams.missing_notes(selections).map_err(to_refusal)
-            }
-            Statement::CreateMaterialized { name, or_replace: true, query, .. }
-                if self.definitions.get(name).is_some() && query.since().is_none() =>
-            {
-                Ok([
-                    self.streams.removed_notes(&query.selections()).map_err(to_refusal)?,
-                    self.streams.preview(query).map_err(to_refusal)?,
-                ]
-                .concat())
             }
             Statement::Insert { query, .. } | Statement::CreateMaterialized { query, .. } => {
                 self.streams.preview(query).map_err(to_refusal)
@@ -290,14 +318,15 @@ impl Planner<'_> {
 
     fn select(&self, query: &Query, mut notes: Vec<String>) -> Result<Interactive, Refusal> {
         let ExecuteRequest { resume_token, include_late, .. } = self.request;
-        let mut pauses = Pauses::new(self.api, self.call, &query.views());
-        // Clients skip the header of a resumed query, so its progress reports the pauses.
+        let mut monitor = InputMonitor::new(self.api, self.call, &query.views());
+        // Clients skip the header of a resumed query, so its progress has the notes.
         if resume_token.is_empty() {
-            notes.extend(pauses.notes(self.view)?);
+            notes.extend(monitor.notes(self.view)?);
         }
         let pinned = if query.is_continuous() {
             None
         } else {
+            notes.extend(monitor.positions_note());
             PinnedRows::new(self.view, query.views(), self.call.budgets.view_timeout)?
         };
         let mut inspector =
@@ -315,7 +344,7 @@ impl Planner<'_> {
             delivery: delivery.transpose()?,
             pinned,
         };
-        let selected = SelectOptions { inferred, notes, pauses, state };
+        let selected = SelectOptions { inferred, notes, monitor, state };
         Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))
     }
 

@@ -8,19 +8,21 @@ use prost::Message as _;
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    sql::{resume::Delivery, show::response, views::PinnedRows},
+    sql::{notes, resume::Delivery, show::response, views::PinnedRows},
     sql_pool::Lease,
 };
-use quorate_persistent_query::{Batch, Item};
+use quorate_persistent_query::{Batch, Item, with_event};
 use quorate_proto::{
     command::v1::{Reason, Refusal, ViewChange},
     event::v1::RecordedEvent,
     refusal,
     sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
 };
+use quorate_replica::to_refusal;
 use quorate_sql::{
     Change, ChangeKind, Column, Engine, Inspector, Limits, Pushed, Query, Row, RunError, write_row,
 };
+use quorate_state_machine::StoredEvent;
 use quorate_types::LogTime;
 
 /// The approximate size of the rows in a response, in bytes; one row may exceed it.
@@ -74,6 +76,14 @@ pub(super) struct QueryState {
     pub(super) caught_up: bool,
     pub(super) position: u64,
     finished: bool,
+    /// Whether atomic writes are steps. Without state, a query has no rows that exist only inside one.
+    takes_steps: bool,
+    /// While a step is processed in part: the position that its further items have.
+    open: Option<u64>,
+    /// Whether the query withholds its changes until it has copied its views.
+    is_copying: bool,
+    /// Whether the client has a note on a partition that holds windows open.
+    has_noted_partition: bool,
     last_skipped: String,
 }
 
@@ -106,9 +116,19 @@ impl QueryState {
         // Events count only as far as the views include them.
         let last = pinned.as_ref().map_or(last, |pinned| pinned.position);
         let reads_events = pinned.is_none() || !query.selections().is_empty();
+        let mut engine = Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
+            .paced(lease.pace());
+        let takes_steps = query.is_continuous() && !query.is_stateless();
+        let is_copying = takes_steps && query.is_updating() && !query.views().is_empty();
+        if is_copying {
+            engine.begin_step();
+        }
         Self {
-            engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
-                .paced(lease.pace()),
+            engine,
+            takes_steps,
+            open: None,
+            is_copying,
+            has_noted_partition: false,
             inspector,
             delivery,
             columns: query.columns().to_vec(),
@@ -143,7 +163,18 @@ impl QueryState {
             return Err(refusal(Reason::QueryFailed, message));
         }
         let end = self.end.unwrap_or(u64::MAX);
-        batch.events.retain(|event| event.position <= end);
+        batch.events.retain(|event| event.write_position() <= end);
+        if batch.partitions != self.batch.partitions {
+            self.engine.set_partitions(batch.partitions.all());
+        }
+        if self.batch.split.is_some() && self.open.is_some() {
+            self.open = Some(self.batch.position);
+        }
+        if self.is_copying && !batch.views.is_partial() {
+            self.is_copying = false;
+            // The copy ends like a step at this position.
+            self.open = Some(self.position);
+        }
         self.log_time = if self.end.is_none() { batch.log_time } else { None };
         if let Some(time) = self.log_time
             && self.reads_views
@@ -166,10 +197,16 @@ impl QueryState {
                 if self.delivery.as_mut().map_or(Ok(true), |delivery| delivery.is_new(&row))? {
                     output.rows.push(row);
                 }
+            } else if self.open.take_if(|step| !self.batch.continues(*step)).is_some() {
+                if !self.is_copying {
+                    self.engine.end_step().map_err(failure)?;
+                }
             } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
                 self.delivery.as_ref().map_or(Ok(()), Delivery::has_caught_up)?;
                 return Ok(JobResult::End);
-            } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
+            } else if self.engine.is_done()
+                || (self.caught_up && self.end == Some(self.position) && self.batch.is_empty())
+            {
                 self.engine.finish().map_err(failure)?;
                 self.finished = true;
                 self.pinned = None;
@@ -212,8 +249,20 @@ impl QueryState {
                 }
             }
         } else if !self.slide()? {
-            match self.batch.pop() {
-                Some(Item::Event(event)) => self.push(event, output)?,
+            let step = self.batch.next_step();
+            let item = self.batch.pop();
+            if self.takes_steps && self.open.is_none() && item.is_some() {
+                if let Some(Item::Event(event)) = &item {
+                    // What time causes is no part of the write, whenever the query learns the time.
+                    self.engine
+                        .advance(event.record_time().as_millis().cast_signed())
+                        .map_err(failure)?;
+                }
+                self.open = step;
+                self.engine.begin_step();
+            }
+            match item {
+                Some(Item::Event(event)) => self.push(&event, output)?,
                 Some(Item::Change(update)) => {
                     self.push_change(update.view_id, &update.change)?;
                     if let Some(delivery) = &mut self.delivery {
@@ -228,15 +277,11 @@ impl QueryState {
 
     /// Does a part of what log time causes before the next event. Returns false if nothing is left.
     fn slide(&mut self) -> Result<bool, Refusal> {
-        if !self.engine.follows_log_time() {
+        if !self.engine.follows_log_time() || self.open.is_some() {
             return Ok(false);
         }
-        let next = self.batch.events.front();
-        let Some(next) = next.map(|event| quorate_persistent_query::event(event, &[])) else {
-            return Ok(false);
-        };
-        let position = next.position;
-        let time = next.record_time;
+        let Some(time) = self.batch.next_record_time() else { return Ok(false) };
+        let position = self.batch.events[0].position;
         self.has_read(position - 1)?;
         self.engine.slide(time).map_err(failure)
     }
@@ -246,26 +291,31 @@ impl QueryState {
         self.engine.push_view(view_id, *position, before, after).map_err(failure)
     }
 
-    fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
-        let headers = quorate_persistent_query::headers(&event);
-        let seen = quorate_persistent_query::event(&event, &headers);
+    fn push(&mut self, event: &StoredEvent, output: &mut Output) -> Result<(), Refusal> {
         self.has_read(event.position - 1)?;
         let delivery = self.delivery.as_ref();
-        if !delivery.is_some_and(|delivery| delivery.was_read(event.position)) {
-            self.inspector.inspect(&seen);
-        }
+        let is_new = !delivery.is_some_and(|delivery| delivery.was_read(event.position));
         let sends_late = self.include_late
             && delivery.is_none_or(|delivery| delivery.is_new_late(event.position));
-        let pushed =
-            self.engine.push(&seen).map_err(|error| match self.inspector.advice(seen.stream) {
+        let topic = self.batch.partitions.topic_of(event.stream());
+        let pushed = with_event(event, topic, |event| {
+            if is_new {
+                self.inspector.inspect(event);
+            }
+            self.engine.push(event)
+        });
+        let pushed = pushed.map_err(|error| {
+            match self.inspector.advice(topic.unwrap_or(event.stream())) {
                 Some(advice) if matches!(error, RunError::InvalidEvent { .. }) => {
                     Refusal { message: format!("{error}; {advice}"), ..failure(error) }
                 }
                 _ => failure(error),
-            })?;
+            }
+        })?;
         self.position = event.position;
         match pushed {
             Pushed::Late if sends_late => {
+                let event = event.decode().map_err(to_refusal)?;
                 output.bytes += size_of::<RecordedEvent>() + event.encoded_len();
                 output.late.push(event);
             }
@@ -296,7 +346,16 @@ impl QueryState {
 
     /// The progress, with the new notes.
     pub(super) fn report(&mut self, has_read_all: bool) -> ExecuteResponse {
-        let notes = self.inspector.take_notes(has_read_all);
+        let mut notes = self.inspector.take_notes(has_read_all);
+        if has_read_all
+            && !self.has_noted_partition
+            && self.end.is_none()
+            && let Some(stream) = self.engine.slowest_partition()
+            && self.engine.has_open_windows()
+        {
+            notes.push(notes::of_partition(stream));
+            self.has_noted_partition = true;
+        }
         ExecuteResponse { notes, ..self.respond(Part::Progress(self.progress())) }
     }
 
@@ -314,8 +373,8 @@ impl QueryState {
         let Batch { events, changes, .. } = &self.batch;
         let rows = self.rows.iter().map(|(_, row)| row);
         let rows = rows.chain(changes.iter().map(|update| &update.change));
-        let input = events.iter().map(RecordedEvent::encoded_len).sum::<usize>()
-            + events.capacity() * size_of::<RecordedEvent>()
+        let input = events.iter().map(StoredEvent::size).sum::<usize>()
+            + events.capacity() * size_of::<StoredEvent>()
             + rows.map(|row| size_of::<ViewChange>() + row.encoded_len()).sum::<usize>();
         self.lease.set_memory(self.engine.memory_bytes() + self.engine.plan_bytes() + input)
     }

@@ -4,13 +4,19 @@
 //! client has received. A token describes that, and nothing new is sent before the replay has matched
 //! it. A query without state starts at its last batch, any other at its first event. A materialized view
 //! does not keep its earlier rows, so only a query without state continues on one, after the last row or
-//! change of the view that it has delivered. Tokens come from clients: a forged one can spoil the
-//! result of its own call, or read the retained changes of a view that the caller may read.
+//! change of the view that it has delivered. Tokens come from clients, and a forged one can spoil only the
+//! result of its own call. Its cursors in views are signed for its user, because earlier changes have
+//! rows from before that user's grant.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use quorate_persistent_query::{Definitions, ViewReader, ViewUpdate, start_after};
+use quorate_net::signature;
+use quorate_persistent_query::{Definitions, EventReader, ViewReader, ViewUpdate, start_after};
 use quorate_proto::{
     command::v1::{Reason, Refusal, ViewCursor},
     refusal,
@@ -45,11 +51,14 @@ struct ResumeToken {
     /// With SINCE: the position after which it began, and the versions of its named streams there.
     #[prost(uint64, tag = "7")]
     start_after: u64,
-    #[prost(uint64, repeated, tag = "8")]
-    start_versions: Vec<u64>,
+    #[prost(btree_map = "string, uint64", tag = "8")]
+    start_versions: BTreeMap<String, u64>,
     /// The version of the semantics with which it began.
     #[prost(uint32, tag = "9")]
     semantics: u32,
+    /// Signs [`BatchMark::cursors_for`], if there are cursors.
+    #[prost(bytes, tag = "10")]
+    signature: Vec<u8>,
 }
 
 impl ResumeToken {
@@ -58,8 +67,9 @@ impl ResumeToken {
         let mut token = Self { began: query.began(), semantics: SEMANTICS, ..Self::default() };
         if query.since().is_some() {
             token.start_after = start_after(view, query, "").map_err(to_refusal)?;
-            for stream in named(query) {
-                token.start_versions.push(start_after(view, query, &stream).map_err(to_refusal)?);
+            for stream in EventReader::new(query).named_streams(view).map_err(to_refusal)? {
+                let version = start_after(view, query, &stream).map_err(to_refusal)?;
+                token.start_versions.insert(stream, version);
             }
             token.mark = token.origin();
         }
@@ -104,9 +114,9 @@ struct ChangeDigest {
 struct BatchMark {
     #[prost(uint64, tag = "1")]
     position: u64,
-    /// The last version that was read of each named stream, in the order of the names.
-    #[prost(uint64, repeated, tag = "2")]
-    versions: Vec<u64>,
+    /// The last version that was read of each named stream.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    versions: BTreeMap<String, u64>,
     #[prost(uint64, tag = "3")]
     events: u64,
     #[prost(uint64, tag = "4")]
@@ -115,6 +125,14 @@ struct BatchMark {
     changes: ChangeDigest,
     #[prost(message, repeated, tag = "6")]
     cursors: Vec<ViewCursor>,
+}
+
+impl BatchMark {
+    /// The message that says that a user has reached these cursors.
+    fn cursors_for(&self, user: u64) -> Vec<u8> {
+        let cursors = self.cursors.iter().flat_map(|cursor| [cursor.view_id, cursor.next_change]);
+        [user].into_iter().chain(cursors).flat_map(u64::to_be_bytes).collect()
+    }
 }
 
 /// Follows the output of a continuous query.
@@ -134,6 +152,9 @@ pub(super) struct Delivery {
     is_at_mark: bool,
     /// The change of a view whose rows are not all produced yet, with the engine's counts after it.
     pending: Option<(ViewUpdate, Counts)>,
+    /// The secret that signs cursors, and the caller.
+    key: Bytes,
+    user: u64,
 }
 
 fn cannot_resume(reason: Reason, why: &str) -> Refusal {
@@ -171,8 +192,20 @@ fn check_cursors(view: &View, query: &Query, cursors: &[ViewCursor]) -> Result<(
 }
 
 /// Checks that each stream still has the events after the version that was read.
-fn check_versions(view: &View, streams: &[String], versions: &[u64]) -> Result<(), Refusal> {
-    for (stream, &read) in streams.iter().zip(versions) {
+fn check_versions(
+    view: &View,
+    streams: &[String],
+    versions: &BTreeMap<String, u64>,
+) -> Result<(), Refusal> {
+    for (stream, &read) in versions {
+        // The token must not reveal the bounds of other streams.
+        if streams.binary_search(stream).is_err() {
+            // A topic may have got the name of a stream that had no events.
+            if read == 0 {
+                continue;
+            }
+            return Err(cannot_resume(Reason::QueryFailed, "a topic that it reads was deleted"));
+        }
         let bounds = view.stream_bounds(stream).map_err(to_refusal)?;
         if read > bounds.last {
             return Err(foreign());
@@ -194,12 +227,6 @@ fn plan_hash(request: &ExecuteRequest, query: &Query) -> u64 {
     let values = request.parameters.iter().map(Parameter::encode_to_vec);
     let plan = values.fold(plan, |hash, value| xxh3_64_with_seed(&value, hash));
     query.views().iter().fold(plan, |hash, input| xxh3_64_with_seed(&input.id.to_le_bytes(), hash))
-}
-
-/// The streams that a query names, in order.
-fn named(query: &Query) -> Vec<String> {
-    let named = query.selections().into_iter().filter(|read| !read.prefix).map(|read| read.stream);
-    std::collections::BTreeSet::from_iter(named).into_iter().collect()
 }
 
 impl Delivery {
@@ -232,6 +259,10 @@ impl Delivery {
                 "a source or view that it reads was replaced, or its parameters differ",
             ));
         }
+        // This run signs the mark again, so that must keep no cursor that was not verified.
+        if views.is_empty() {
+            sent.mark.cursors.clear();
+        }
         let follows_cursors = !views.is_empty() && query.is_stateless();
         if !views.is_empty() && !follows_cursors {
             if sent.changes.count > 0 {
@@ -250,11 +281,23 @@ impl Delivery {
         if !is_ordered {
             return Err(foreign());
         }
-        let start = if query.is_stateless() { mark.clone() } else { sent.origin() };
-        let streams = named(query);
+        let mut start = if query.is_stateless() { mark.clone() } else { sent.origin() };
+        let key = view.token_key().map_err(to_refusal)?;
+        let user = view.viewer().map_or(0, |rights| rights.actor().user_id);
+        if view.viewer().is_some_and(|rights| rights.is_restricted())
+            && !start.cursors.is_empty()
+            && !signature::verify(&key, &start.cursors_for(user), &sent.signature)
+        {
+            return Err(cannot_resume(
+                Reason::QueryFailed,
+                "`resume_token` was not given to this user",
+            ));
+        }
+        let streams = EventReader::new(query).named_streams(view).map_err(to_refusal)?;
         check_versions(view, &streams, &mark.versions)?;
         check_versions(view, &streams, &start.versions)?;
         check_cursors(view, query, &start.cursors)?;
+        start.versions.retain(|stream, _| streams.binary_search(stream).is_ok());
         let is_before_mark = start.position < mark.position;
         Ok(Self {
             produced: start.changes,
@@ -264,12 +307,14 @@ impl Delivery {
             follows_cursors,
             is_at_mark: false,
             pending: None,
+            key,
+            user,
         })
     }
 
     /// The position after which the query reads, and the versions of its named streams there.
-    pub(super) fn start(&self, query: &Query) -> (u64, Vec<(String, u64)>) {
-        (self.start.position, named(query).into_iter().zip(self.start.versions.clone()).collect())
+    pub(super) fn start(&self) -> (u64, BTreeMap<String, u64>) {
+        (self.start.position, self.start.versions.clone())
     }
 
     /// Where the query begins to read its materialized views.
@@ -357,7 +402,12 @@ impl Delivery {
     }
 
     /// Records the end of a batch whose responses are all queued.
-    pub(super) fn mark(&mut self, progress: &Progress, versions: Vec<u64>, cursors: &[ViewCursor]) {
+    pub(super) fn mark(
+        &mut self,
+        progress: &Progress,
+        versions: BTreeMap<String, u64>,
+        cursors: &[ViewCursor],
+    ) {
         let Progress { position, events, skipped, .. } = *progress;
         self.is_at_mark = !self.is_replaying() || self.follows_cursors;
         if self.is_at_mark {
@@ -370,6 +420,10 @@ impl Delivery {
     /// The token for the next response, which may have late events up to a position.
     pub(super) fn token(&mut self, last_late: Option<u64>) -> Vec<u8> {
         self.sent.last_late = last_late.unwrap_or(self.sent.last_late);
+        if !self.sent.mark.cursors.is_empty() {
+            self.sent.signature =
+                signature::sign(&self.key, &self.sent.mark.cursors_for(self.user));
+        }
         self.sent.encode_to_vec()
     }
 }

@@ -1,6 +1,6 @@
 //! The results of SHOW and DESCRIBE.
 
-use crate::node::Api;
+use crate::{node::Api, sql::notes};
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
@@ -31,14 +31,16 @@ pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     let listed = listed.map_err(to_refusal)?;
     let rows = listed.queries.into_iter().filter(|query| query.view.is_none()).map(|query| {
         let state = state(&query);
-        let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
+        let reason = reason(&query);
+        let pb::Omissions { late, skipped, .. } = query.omissions.unwrap_or_default();
+        let pb::Progress { position, events, rows, state_bytes, watermark, .. } =
             query.progress.unwrap_or_default();
         let node = if query.node_id == 0 { Value::Null } else { number(query.node_id) };
         let mut row = vec![text(&query.name), text(&state), text(&query.stream), node];
         row.extend([position, events, late, skipped, rows, state_bytes].map(number));
         let millis = watermark.map(|at| at.seconds * 1_000 + i64::from(at.nanos) / 1_000_000);
         row.push(millis.map_or(Value::Null, Value::Int));
-        row.push(text(&query.reason));
+        row.push(reason);
         row
     });
     let numbers = ["node", "position", "events", "late", "skipped", "rows", "state_bytes"];
@@ -67,13 +69,16 @@ pub(crate) fn materialized(api: &Api, view: &View) -> Result<Vec<Part>, Refusal>
         let mut row = vec![text(&query.name), text(&state(query))];
         row.extend([status.rows, status.bytes, status.position, *lag_ms].map(number));
         row.push(if query.node_id == 0 { Value::Null } else { number(query.node_id) });
-        row.push(text(&query.reason));
+        let omissions = query.omissions.clone().unwrap_or_default();
+        row.extend([omissions.late, omissions.skipped, omissions.failed].map(number));
+        row.push(Value::Bool(omissions.open_windows));
+        row.push(reason(query));
         row
     });
     let mut columns = ["name", "state"].map(|name| (name, Type::String)).to_vec();
-    columns
-        .extend(["rows", "bytes", "position", "lag_ms", "node"].map(|name| (name, Type::BigInt)));
-    columns.push(("reason", Type::String));
+    let numbers = ["rows", "bytes", "position", "lag_ms", "node", "late", "skipped", "failed"];
+    columns.extend(numbers.map(|name| (name, Type::BigInt)));
+    columns.extend([("open_windows", Type::Boolean), ("reason", Type::String)]);
     Ok(table(&columns, rows))
 }
 
@@ -93,7 +98,11 @@ let reason = &query.reason;
             "{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms{separator}{reason}"
         )
     });
-    Ok(notes.collect())
+    let current = listed.iter().find(|(query, ..)| query.name == name);
+    let omissions = current.and_then(|(query, ..)| query.omissions.clone()).unwrap_or_default();
+    Ok(notes
+        .chain(notes::of_omissions(name, &omissions).into_iter().map(|(_, note)| note))
+        .collect())
 }
 
 /// The end of an error about a column, if the statement names a view whose new version may have it.
@@ -108,6 +117,16 @@ pub(crate) fn replacement_hint(view: &View, sql: &str) -> Result<String, Refusal
             query.name
         )
     }))
+}
+
+/// Why a query is paused, or else for which partition its windows wait.
+fn reason(query: &pb::QueryStatus) -> Value {
+    match &query.omissions {
+        Some(omissions) if query.reason.is_empty() && !omissions.slowest_partition.is_empty() => {
+            text(&notes::of_partition(&omissions.slowest_partition))
+        }
+        _ => text(&query.reason),
+    }
 }
 
 fn state(query: &pb::QueryStatus) -> String {

@@ -2,14 +2,11 @@
 //!
 //! Nothing here depends on a stream that the view's viewer may not read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use quorate_proto::{
-    auth::v1::Kind,
-    event::v1::{ListStreamsRequest, RecordedEvent},
-};
+use quorate_proto::{auth::v1::Kind, event::v1::ListStreamsRequest};
 use quorate_sql::{Inspector, Query, Sample, Selection, suggest};
-use quorate_state_machine::{View, catch_refusal};
+use quorate_state_machine::{StoredEvent, View, catch_refusal};
 use quorate_store::StoreError;
 
 /// A sample has at most this many events, and about this many bytes, from each end of its stream.
@@ -34,23 +31,47 @@ impl Streams<'_> {
         self.view.viewer().is_none_or(|rights| rights.may_read(Kind::Stream, stream))
     }
 
-    /// Whether the stream exists, as far as the viewer may know.
-    pub(super) fn has(&self, stream: &str) -> Result<bool, StoreError> {
-        Ok(self.may_read(stream) && self.view.stream_bounds(stream)?.exists)
+    /// The streams that a name selects; none unless the viewer may read all.
+    fn readable(&self, name: &str) -> Result<Vec<String>, StoreError> {
+        let streams = self.view.source_streams(name)?;
+        Ok(if streams.iter().all(|stream| self.may_read(stream)) { streams } else { Vec::new() })
+    }
+
+    /// Whether the stream or topic exists, as far as the viewer may know.
+    pub(super) fn has(&self, name: &str) -> Result<bool, StoreError> {
+        Ok(match &self.readable(name)?[..] {
+            [stream] => self.view.stream_bounds(stream)?.exists,
+            partitions => !partitions.is_empty(),
+        })
     }
 
     /// The sample of a stream that [`Streams::has`], from which its CREATE SOURCE is inferred.
     pub(super) fn infer(&self, stream: &str) -> Result<Sample, StoreError> {
         let mut sample = Sample::default();
-        self.sample(stream, &mut |event| sample.add(event.data()))?;
+        self.sample(stream, &mut |event| sample.add(event.data().unwrap_or_default()))?;
         Ok(sample)
     }
 
-    /// Visits the first events of a stream, then the last ones backwards.
-    fn sample(
+    /// Visits some events of a stream, or of the first partitions of a topic.
+    fn sample(&self, name: &str, visit: &mut dyn FnMut(&StoredEvent)) -> Result<(), StoreError> {
+        let mut streams = Vec::new();
+        for stream in self.readable(name)? {
+            if streams.len() < SAMPLE_BYTES / PAGE_BYTES && self.view.stream_bounds(&stream)?.exists
+            {
+                streams.push(stream);
+            }
+        }
+        streams
+            .iter()
+            .try_for_each(|stream| self.sample_stream(stream, SAMPLE_BYTES / streams.len(), visit))
+    }
+
+    /// Visits the first events of a stream, then the last ones backwards, each up to `bytes_max`.
+    fn sample_stream(
         &self,
         stream: &str,
-        visit: &mut dyn FnMut(&RecordedEvent),
+        bytes_max: usize,
+        visit: &mut dyn FnMut(&StoredEvent),
     ) -> Result<(), StoreError> {
         let mut first_part_ends = 0;
         for backwards in [false, true] {
@@ -58,8 +79,8 @@ impl Streams<'_> {
             let mut from = 0;
             let mut count = 0;
             let mut bytes = 0;
-            while count < SAMPLE_EVENTS && bytes < SAMPLE_BYTES && (self.proceed)() {
-                let page = self.view.event_page(&of, from, SAMPLE_EVENTS - count, PAGE_BYTES)?;
+            while count < SAMPLE_EVENTS && bytes < bytes_max && (self.proceed)() {
+                let page = self.view.stored_page(&of, from, SAMPLE_EVENTS - count, PAGE_BYTES)?;
                 page.events
                     .iter()
                     .filter(|event| event.version > first_part_ends)
@@ -91,12 +112,9 @@ impl Streams<'_> {
             .collect())
     }
 
-    /// The end of a message that proposes a stream or a topic; empty if no name is similar. Among many
+    /// The end of a message that proposes a stream; empty if no name is similar. Among many
     /// streams, it compares the first ones, and those with the same beginning.
     pub(super) fn nearest(&self, name: &str) -> Result<String, StoreError> {
-        if let Some((_, advice)) = self.topic_advice(name)? {
-            return Ok(format!("; {advice}"));
-        }
         let mut names = self.names("", DEFAULT_PAGE_SIZE)?;
         names.extend(
             self.names(&name[..name.floor_char_boundary(name.len() / 2)], DEFAULT_PAGE_SIZE)?,
@@ -106,42 +124,19 @@ impl Streams<'_> {
         Ok(suggest(name, names.iter().map(String::as_str)))
     }
 
-    /// If this is a topic with several partitions: whether the first is the stream of that name, and how
-    /// to read them all.
-    fn topic_advice(&self, topic: &str) -> Result<Option<(bool, String)>, StoreError> {
-        let found = catch_refusal(self.view.topics(&[topic.to_owned()]))?.unwrap_or_default();
-        let found = found.into_iter().flatten().find(|info| info.topic.bases.len() > 1);
-        Ok(found.map(|info| {
-            let prefix = format!("FROM STREAM PREFIX '{topic}:'");
-            let sources = if info.topic.grown {
-                format!("a source FROM STREAM '{topic}' and one {prefix}, combined with UNION ALL")
-            } else {
-                format!("a source {prefix}")
-            };
-            let count = info.topic.bases.len();
-            let advice =
-                format!("the topic `{topic}` has {count} partitions: read them with {sources}");
-            (info.topic.grown, advice)
-        }))
-    }
-
-    /// A note if a selection names a topic, but the selections miss some or all of its partitions.
-    fn topic_note(
-        &self,
-        stream: &str,
-        prefix: bool,
-        all: &[Selection],
-    ) -> Result<Option<String>, StoreError> {
-        let topic = if prefix { stream.strip_suffix(':') } else { Some(stream) };
-        let Some(topic) = topic else { return Ok(None) };
-        let is_read = |name: &str| {
-            all.iter().any(|of| of.stream == name || (of.prefix && name.starts_with(&of.stream)))
-        };
-        Ok(self.topic_advice(topic)?.and_then(|(is_grown, advice)| {
-            let is_whole = is_read(&format!("{topic}:")) && (!is_grown || is_read(topic));
-            let what = if is_grown { "only a part of a topic" } else { "no partition" };
-            (!is_whole).then(|| format!("this reads {what}; {advice}"))
-        }))
+    /// A note if a prefix misses the first partition of a topic that has grown, or if a selection by name
+    /// reads the same partitions again.
+    fn topic_note(&self, prefix: &str, all: &[Selection]) -> Result<Option<String>, StoreError> {
+        let Some(topic) = prefix.strip_suffix(':') else { return Ok(None) };
+        if !self.view.source_topics(topic, false)?.iter().any(|topic| topic.grown) {
+            return Ok(None);
+        }
+        let is_named = all.iter().any(|of| of.stream == topic);
+        let what =
+            if is_named { "most partitions of a topic twice" } else { "only a part of a topic" };
+        Ok(Some(format!(
+            "this reads {what}; a source FROM STREAM '{topic}' reads all its partitions"
+        )))
     }
 
     /// A note for each selection without a stream, or with only a part of a topic.
@@ -154,7 +149,7 @@ impl Streams<'_> {
             selections.iter().map(|selection| (&selection.stream, selection.prefix)),
         );
         for (stream, prefix) in distinct.into_iter().filter(|(stream, _)| self.may_read(stream)) {
-            if let Some(note) = self.topic_note(stream, prefix, selections)? {
+            if prefix && let Some(note) = self.topic_note(stream, selections)? {
                 notes.push(note);
             } else if prefix && self.names(stream, 100)?.is_empty() {
                 notes.push(format!("no stream begins with `{stream}` yet"));
@@ -167,43 +162,34 @@ impl Streams<'_> {
         Ok(notes)
     }
 
-    /// The notes for the new version of a view, on streams whose first events were removed. Of a prefix,
+    /// A stream of which a query counts each event, although compaction has removed some. Of a prefix,
     /// only one page of streams is checked.
-    pub(super) fn removed_notes(
-        &self,
-        selections: &[Selection],
-    ) -> Result<Vec<String>, StoreError> {
-        let mut notes = Vec::new();
-        let distinct = BTreeSet::from_iter(selections.iter().map(|of| (&of.stream, of.prefix)));
-        for (stream, is_prefix) in distinct {
-            let mut names = vec![stream.clone()];
-            if is_prefix {
-                let request = ListStreamsRequest { prefix: stream.clone(), ..Default::default() };
-                let listed = catch_refusal(self.view.streams(&request))?.unwrap_or_default();
-                names = listed.streams.into_iter().map(|stream| stream.name).collect();
-            }
-            for name in names.iter().filter(|name| self.may_read(name) && (self.proceed)()) {
-                let first = self.view.stream_bounds(name)?.first;
-                if first > 1 {
-                    notes.push(format!(
-                        "the events of `{name}` before version {first} were removed; the new version \
-                         of the view lacks them, so its rows may differ from those of the old one"
-                    ));
-                    break;
+    pub(super) fn first_compacted(&self, query: &Query) -> Result<Option<String>, StoreError> {
+        for Selection { stream, prefix, .. } in query.appending_selections() {
+            let names = if *prefix {
+                self.names(stream, DEFAULT_PAGE_SIZE)?
+            } else {
+                self.readable(stream)?
+            };
+            for name in names {
+                if (self.proceed)() && self.view.stream_has_gaps(&name)? {
+                    return Ok(Some(name));
                 }
             }
         }
-        Ok(notes)
+        Ok(None)
     }
 
     /// The notes for a persistent query. No client sees it run, so samples represent its events.
     pub(super) fn preview(&self, query: &Query) -> Result<Vec<String>, StoreError> {
         let mut inspector = Inspector::new(query, |_| false);
         let selections = query.selections();
-        let named = selections.iter().filter(|read| !read.prefix && self.may_read(&read.stream));
+        let named = selections.iter().filter(|read| !read.prefix);
         for Selection { stream, .. } in named.take(CHECKED_STREAMS_MAX) {
             self.sample(stream, &mut |event| {
-                inspector.inspect(&quorate_persistent_query::event(event, &[]))
+                quorate_persistent_query::with_event(event, Some(stream), |event| {
+                    inspector.inspect(event)
+                });
             })?;
         }
         Ok([query.notes().to_vec(), self.missing_notes(&selections)?, inspector.take_notes(true)]

@@ -1,4 +1,4 @@
-//! What a SELECT needs of the materialized views that it reads: their rows, and notes on their pauses.
+//! What a SELECT needs of the materialized views that it reads: their rows, and notes on what those lack.
 //!
 //! A SELECT that ends reads the rows of the state in which it was planned. A live one gets its rows and
 //! their changes from `input.rs`.
@@ -17,31 +17,25 @@ use crate::{
     call::Call,
     node::Api,
     read::views::result_time_ms,
+    sql::notes::{self, Subject},
 };
+use quorate_persistent_query::Partitions;
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{Reason, Refusal, ViewChange},
     refusal,
+    sql::v1::Progress,
 };
 use quorate_replica::to_refusal;
 use quorate_sql::ViewInput;
-use quorate_state_machine::{VIEW_KEY_BYTES_MAX, View, ViewState};
+use quorate_state_machine::{VIEW_KEY_BYTES_MAX, View};
 
 /// The most rows that are read at once, and their approximate size in bytes.
 const PAGE_ROWS_MAX: usize = 1_000;
 const PAGE_BYTES: usize = 128 << 10;
 
-/// The least time between two checks of a live query for pauses.
-const PAUSE_INTERVAL: Duration = Duration::from_millis(400);
-
-/// What the readers of a paused view should know.
-pub(super) fn pause_note(name: &str, state: &ViewState) -> Option<String> {
-    let reason = state.paused.as_ref()?;
-    let position = state.position;
-    Some(format!(
-        "materialized view {name:?} is paused, so its rows lack the events after position \
-         {position}; the reason: {reason}"
-    ))
-}
+/// The least time between two checks of a live query for notes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// A range of keys of the materialized view with this id.
 struct UnreadRange {
@@ -142,54 +136,79 @@ impl fmt::Debug for PinnedRows {
 struct WatchedView {
     id: u64,
     name: String,
-    /// Whether the view was paused at the last check.
-    was_paused: bool,
+    /// Its position at the last check, and the subjects of its notes then.
+    position: Option<u64>,
+    subjects: Vec<Subject>,
 }
 
-/// Reports each pause of a query's views once.
+/// Follows the inputs of a SELECT with its caller's rights. It reports once what the views lack, and
+/// authorizes new partitions.
 #[derive(Debug)]
-pub(super) struct Pauses {
+pub(super) struct InputMonitor {
     auth: Arc<Authorizer>,
     principal: Principal,
     views: Vec<WatchedView>,
     checked: Instant,
+    /// The late and the skipped events of all views.
+    late: u64,
+    skipped: u64,
 }
 
-impl Pauses {
+impl InputMonitor {
     pub(super) fn new(api: &Api, call: &Call, inputs: &[ViewInput]) -> Self {
+        let watched = |input: &ViewInput| WatchedView {
+            id: input.id,
+            name: input.name.clone(),
+            position: None,
+            subjects: Vec::new(),
+        };
         Self {
             auth: Arc::clone(&api.auth),
             principal: call.principal.clone(),
-            views: inputs
-                .iter()
-                .map(|input| WatchedView {
-                    id: input.id,
-                    name: input.name.clone(),
-                    was_paused: false,
-                })
-                .collect(),
+            views: inputs.iter().map(watched).collect(),
             checked: Instant::now(),
+            late: 0,
+            skipped: 0,
         }
     }
 
-    /// The notes on the views that were paused since the last check.
+    /// The notes that are new since the last check.
     pub(super) fn notes(&mut self, view: &View) -> Result<Vec<String>, Refusal> {
-        let mut notes = Vec::new();
-        for WatchedView { id, name, was_paused } in &mut self.views {
-            let state = view.view_state(*id).map_err(to_refusal)?;
-            let note = state.and_then(|state| pause_note(name, &state));
-            let is_paused = note.is_some();
-            if !*was_paused {
-                notes.extend(note);
+        let mut new = Vec::new();
+        self.late = 0;
+        self.skipped = 0;
+        for WatchedView { id, name, position, subjects } in &mut self.views {
+            let Some(state) = view.view_state(*id).map_err(to_refusal)? else { continue };
+            // A live query also gets the rows of a failure that began and ended between two checks.
+            let since = position.replace(state.position).unwrap_or(state.position);
+            let omissions = view.omissions(*id, since).map_err(to_refusal)?;
+            self.late += omissions.late;
+            self.skipped += omissions.skipped;
+            let reported = core::mem::take(subjects);
+            for (subject, note) in notes::of_view(name, &state, &omissions) {
+                subjects.push(subject);
+                if !reported.contains(&subject) {
+                    new.push(note);
+                }
             }
-            *was_paused = is_paused;
         }
-        Ok(notes)
+        Ok(new)
     }
 
-    /// As [`Pauses::notes`], for the newest state and the caller's present rights, if a check is due.
+    /// The note for a query that ends, if its views were at different positions at the last check.
+    pub(super) fn positions_note(&self) -> Option<String> {
+        let positions = self.views.iter().filter_map(|view| Some((view.position?, &view.name)));
+        let (lowest, behind) = positions.clone().min()?;
+        let (highest, ahead) = positions.max()?;
+        (lowest < highest).then(|| format!(
+"materialized view {behind:?} is at position {lowest}, but {ahead:?} at {highest}; for the \
+                 result of one position, make this query a materialized view"
+))
+    }
+
+    /// As [`InputMonitor::notes`], for the newest state and the caller's present rights, if a check is due.
     pub(super) fn due_notes(&mut self) -> Vec<String> {
-        if self.views.is_empty() || self.checked.elapsed() < PAUSE_INTERVAL {
+        if self.views.is_empty() || self.checked.elapsed() < CHECK_INTERVAL {
             return Vec::new();
         }
         self.checked = Instant::now();
@@ -197,5 +216,33 @@ impl Pauses {
         let rights = self.auth.rights(&view, &self.principal, None);
         // The query's guard and input report any failure.
         rights.and_then(|rights| self.notes(&view.for_viewer(rights))).unwrap_or_default()
+    }
+
+    pub(super) fn has_paused_view(&self) -> bool {
+        self.views.iter().any(|view| view.subjects.contains(&Subject::Paused))
+    }
+
+    /// Adds the counts of the views to those of the query.
+    pub(super) const fn complete(&self, progress: &mut Progress) {
+        progress.late += self.late;
+        progress.skipped += self.skipped;
+    }
+
+    /// Checks the grants on partitions. The query's guard does so only when permissions change, but a
+    /// topic can grow without that.
+    pub(super) fn authorize(&self, partitions: &Partitions) -> Result<(), Refusal> {
+        let rights = self.auth.rights(&self.auth.node.view(), &self.principal, None)?;
+        match partitions.all().iter().find(|new| !rights.may_read(Kind::Stream, &new.stream)) {
+            None => Ok(()),
+            Some(new) => {
+                let message = format!(
+                    "topic {:?} has a new partition: user {:?} needs the grant `read stream` on {:?}",
+                    new.topic,
+                    rights.user(),
+                    new.stream
+                );
+                Err(refusal(Reason::PermissionDenied, message))
+            }
+        }
     }
 }

@@ -28,7 +28,8 @@ fn create_again(node: &mut Node, select: &str) {
 #[test]
 fn results_have_keys_and_tombstones() {
     let mut node = Node::new("", COUNTS);
-    node.append("in", [7, 7, 7]);
+    node.append("in", [8, 8, 8]);
+    node.append_each("in", [7, 7, 7]);
     let expected = ["INSERT {n:7} {n:7,c:1}", "UPDATE_AFTER {n:7} {n:7,c:2}", "DELETE {n:7} -"];
     assert_eq!(lines(&mut node, "out"), expected);
 }
@@ -39,7 +40,8 @@ fn a_key_that_no_event_can_hold_pauses_the_query() {
     let mut node = Node::new("", select);
     node.append("in", [20_000, 1]);
     assert!(lines(&mut node, "out").is_empty());
-    node.follow_advice("more than the 16384 bytes");
+    assert!(node.status().reason.contains("more than the 16384 bytes"));
+    node.sql("RESUME QUERY q WITH ('skip-position' = '1')").unwrap();
     assert_eq!(lines(&mut node, "out"), ["INSERT {x:x} {x:x,c:1}"]);
 }
 

@@ -1,5 +1,5 @@
 //! Runs the generated queries of `quorate-sql` as materialized views, across kills of their owner and
-//! restores, and compares their rows with DuckDB's result at several positions.
+//! restores, and compares their rows with DuckDB's result at the end of each atomic write that they show.
 //!
 //! DuckDB has no open windows. While the end of the input would still change a result, the view must
 //! equal the live query instead, whose end `quorate-sql` compares with DuckDB.
@@ -19,21 +19,21 @@ mod queries;
 mod run;
 #[path = "../../../../../tests/cluster/skip.rs"]
 mod skip;
+mod steps;
 
 use std::{env, iter};
 
 use duck::DuckDb;
 use events::Events;
 use expressions::{Dice, dialects};
-use node::Node;
+use node::{Node, event};
 use queries::generate;
 use quorate_sql::{Engine, Event, Limits};
 use run::{Checked, Log, Table, fold, report, rounded, same_rows};
 
 const SEEDS: u64 = 40;
 
-/// The positions at which the rows are compared.
-const CHECKED: [usize; 3] = [25, 50, 70];
+const EVENTS: usize = 70;
 
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
@@ -49,7 +49,7 @@ fn generated_views_have_the_rows_of_duckdb_across_kills_and_restores() {
             continue;
         }
         let [ours, theirs] = dialects(&generated.select);
-        match check(seed, &dice, &events.log, &mut duckdb, [&ours, &theirs]) {
+        match check(seed, &dice, &mut duckdb, [&ours, &theirs]) {
             Ok(results) => compared += results,
             Err(error) => failures
                 .push(format!("QUORATE_SQL_FIRST={seed} QUORATE_SQL_SEEDS=1\n{ours}\n{error}")),
@@ -61,56 +61,35 @@ fn generated_views_have_the_rows_of_duckdb_across_kills_and_restores() {
 }
 
 /// Returns how many results with rows were compared with DuckDB.
-fn check(
-    seed: u64,
-    dice: &Dice,
-    log: &Log,
-    duckdb: &mut DuckDb,
-    [ours, theirs]: [&str; 2],
-) -> Checked<u64> {
+fn check(seed: u64, dice: &Dice, duckdb: &mut DuckDb, [ours, theirs]: [&str; 2]) -> Checked<u64> {
+    let write = dice.pick(&[2, 7, 14, 35]);
+    let log = Events::first(EVENTS, write, seed).log;
     let mut node = Node::new();
     let query = log.catalog.query(&format!("{ours} EMIT CHANGES"))?;
     query.definitions().iter().try_for_each(|source| node.sql(source))?;
-    let has_key = query.key().is_some();
-    if has_key {
-        node.sql(&format!("CREATE MATERIALIZED VIEW v AS {ours}"))?;
-    } else {
-        // Equal rows have no key, so the view counts them. A group of the bounds of a window would
-        // wait for its end, and COALESCE hides them.
-        let columns =
-            query.columns().iter().map(|column| format!("COALESCE({0}, {0})", column.name));
-        let columns = Vec::from_iter(columns).join(", ");
-        node.sql(&format!(
-            "CREATE MATERIALIZED VIEW v AS SELECT {columns}, COUNT(*) FROM ({ours}) GROUP BY {columns}"
-        ))?;
-    }
+    node.sql(&format!("CREATE MATERIALIZED VIEW v AS {ours}"))?;
     let mut compared = 0;
-    for (position, (stream, time, data)) in (1..).zip(&log.events) {
-        node.append(stream, *time, data);
-        for _ in 0..dice.between(0, 3) {
-            node.step()?;
+    let mut writes = log.events.chunks(write);
+    let mut last = None;
+    while last.as_ref().is_none_or(|(position, _)| *position < EVENTS as u64) {
+        if dice.one_in(2)
+            && let Some(events) = writes.next()
+        {
+            let time = events[0].1;
+            node.append(time, events.iter().map(|(stream, _, data)| event(stream, data)).collect());
         }
-        match dice.between(0, 30) {
-            0..=3 => node.kill_owner(),
-            4 => node.restore()?,
-            _ => {}
+        node.step_or_fail(dice)?;
+        let Some((position, rows)) = node.news("v", &mut last)? else { continue };
+        let what = format!("rows at {position}");
+        if !(position as usize).is_multiple_of(write) {
+            return Err(format!("{what}, inside a write of {write}").into());
         }
-        if !CHECKED.contains(&position) {
-            continue;
-        }
-        while node.step()? {}
-        let mut rows = node.rows("v", position as u64)?;
-        if !has_key {
-            let copies = |mut row: Vec<String>| {
-                let count = row.pop().and_then(|count| count.parse().ok()).expect("a count");
-                vec![row; count]
-            };
-            rows = rows.into_iter().flat_map(copies).collect();
-        }
-        let (events, what) = (Events::first(position, seed), format!("rows at {position}"));
+        let events = Events::first(position as usize, write, seed);
         let [live, ended] = live_rows(&events.log, ours)?;
         same_rows(&what, &rows, &live)?;
-        if live == ended {
+        if live != ended && !node.omissions("v", position)?.open_windows {
+            return Err(format!("{what} lack open windows silently").into());
+        } else if live == ended && position > 0 {
             duckdb.run(&events.tables)?;
             let [rows, expected] = [rows, duckdb.run(theirs)?].map(|rows| rounded(rows, |_| true));
             same_rows(&format!("DuckDB's {what}"), &rows, &expected)?;

@@ -1,12 +1,14 @@
-//! A state machine with the owner of one materialized view.
+//! A state machine with the owners of its materialized views.
 
 use std::iter;
 
+use crate::expressions::Dice;
 use crate::run::{Checked, Table, fold};
 use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, OwnerStep};
 use quorate_proto::{
     command::v1::{AssignQueries, command::Op, outcome::Result as Answer},
     event::v1::{AppendRequest, Event},
+    sql::v1::Omissions,
 };
 use quorate_sql::{Engine, Limits};
 use quorate_state_machine::{Machine, MachineConfig, restore, testing::Harness};
@@ -17,15 +19,21 @@ const ENTRY: EntrySize = EntrySize { bytes: 4_096, events: 8 };
 
 pub(crate) struct Node {
     harness: Harness,
-    owner: Option<Owner>,
+    owners: Vec<Owner>,
+    turns: u64,
+}
+
+pub(crate) fn event(stream: &str, data: &str) -> Event {
+    let data = Some(data.to_owned().into());
+    Event { stream: stream.into(), r#type: "E".into(), data, ..Event::default() }
 }
 
 impl Node {
     pub(crate) fn new() -> Self {
-        Self { harness: Harness::new(), owner: None }
+        Self { harness: Harness::new(), owners: Vec::new(), turns: 0 }
     }
 
-    fn apply(&mut self, op: Op) -> Checked<Option<Answer>> {
+    pub(crate) fn apply(&mut self, op: Op) -> Checked<Option<Answer>> {
         match self.harness.outcome(op).result {
             Some(Answer::Refusal(refusal)) => Err(refusal.message.into()),
             answer => Ok(answer),
@@ -33,92 +41,120 @@ impl Node {
     }
 
     pub(crate) fn sql(&mut self, sql: &str) -> Checked<()> {
+        self.owners.clear();
         let definitions = Definitions::read(&self.harness.view())?;
         let op = definitions.statement(sql).and_then(|new| definitions.change(sql, &new, ""));
         self.apply(op.map_err(|refusal| refusal.message)?.ok_or("no change")?).map(drop)
     }
 
-    pub(crate) fn append(&mut self, stream: &str, time_ms: i64, data: &str) {
+    /// Appends events as one atomic write.
+    pub(crate) fn append(&mut self, time_ms: i64, events: Vec<Event>) {
         self.harness.now_ms = time_ms.cast_unsigned();
-        let data = Some(data.to_owned().into());
-        let (stream, events) =
-            (stream.into(), vec![Event { r#type: "E".into(), data, ..Event::default() }]);
-        self.harness.apply(Op::Append(AppendRequest { stream, events, ..Default::default() }));
+        let stream = events[0].stream.clone();
+        self.apply(Op::Append(AppendRequest { stream, events, ..Default::default() }))
+            .expect("it is valid");
     }
 
-    pub(crate) fn kill_owner(&mut self) {
-        self.owner = None;
-    }
-
-    /// Continues as a new cluster, from a backup of this moment.
-    pub(crate) fn restore(&mut self) -> Checked<()> {
-        restore(self.harness.store.as_ref(), "backup")?;
-        self.harness.machine = Machine::open(self.harness.store.clone(), MachineConfig::default())?;
-        self.kill_owner();
+    /// Lets one owner work, or kills all, or restores the state.
+    pub(crate) fn step_or_fail(&mut self, dice: &Dice) -> Checked<()> {
+        self.turns += 1;
+        if self.turns > 50_000 {
+            return Err("the views do not catch up".into());
+        }
+        // Faults become rare, so that even a commit of many entries completes.
+        match dice.between(0, 20 + self.turns.cast_signed() / 4) {
+            0..=2 => self.owners.clear(),
+            3 => self.restore()?,
+            _ => self.step(dice)?,
+        }
         Ok(())
     }
 
-    fn new_owner(&mut self) -> Checked<Owner> {
-        let offer = AssignQueries { node_id: 1, session_id: 0, leaves: false };
+    /// Continues as a new cluster, from a backup of this moment.
+    fn restore(&mut self) -> Checked<()> {
+        restore(self.harness.store.as_ref(), "backup")?;
+        self.harness.machine = Machine::open(self.harness.store.clone(), MachineConfig::default())?;
+        self.owners.clear();
+        Ok(())
+    }
+
+    fn new_owners(&mut self) -> Checked<Vec<Owner>> {
+        let offer = AssignQueries { node_id: 1, session_id: 0, ..Default::default() };
         let Some(Answer::OpenSession(opened)) = self.apply(Op::AssignQueries(offer))? else {
             return Err("the offer has no session".into());
         };
         let view = self.harness.view();
-        let mut share = view.query_share(NodeId::new(1), SessionId::new(opened.session_id))?;
-        match share.queries.pop() {
-            Some(query) => Ok(Owner::new(query, ENTRY)),
-            None => Err(format!("paused: {:?}", view.paused_queries()?).into()),
+        if let Some(paused) = view.paused_queries()?.first() {
+            return Err(format!("paused: {paused:?}").into());
         }
+        let share = view.query_share(NodeId::new(1), SessionId::new(opened.session_id))?;
+        Ok(share.queries.into_iter().map(|query| Owner::new(query, ENTRY)).collect())
     }
 
-    /// Applies the owner's next command. Returns whether it had one.
-    pub(crate) fn step(&mut self) -> Checked<bool> {
-        let mut owner = self.owner.take().map_or_else(|| self.new_owner(), Ok)?;
+    /// Gives an owner at most one batch, and applies its next command.
+    fn step(&mut self, dice: &Dice) -> Checked<()> {
+        if self.owners.is_empty() {
+            self.owners = self.new_owners()?;
+        }
+        let number = dice.between(0, self.owners.len() as i64 - 1) as usize;
+        let owner = &mut self.owners[number];
         let (view, now_ms, mut has_read) = (self.harness.view(), self.harness.now_ms, false);
         // A view commits what log time has changed only after an interval, which this clock has passed.
-        let now = Instant::ZERO.after(Duration::from_secs(60 * self.harness.index().value()));
+        let now = Instant::ZERO.after(Duration::from_secs(60 * self.turns));
         let op = loop {
             match owner.step(now, &view)? {
                 OwnerStep::Continue => {}
                 OwnerStep::Propose(op) => break Some(op),
                 OwnerStep::Read { after, .. } if !has_read => {
-                    let page = view.merged_page(&["a", "b"], &[], after, usize::MAX)?;
-                    let (mut events, selections) =
-                        (page.ok_or("no page")?.events, owner.selections());
-                    events.retain(|event| selections.iter().any(|of| of.stream == event.stream));
+                    let bytes = dice.pick(&[100, 1_000, 100_000]);
+                    let batch = owner.events().read(&view, after, bytes)?;
                     let batch = Batch {
-                        events: events.into(),
-                        position: view.head()?.position.value(),
-                        log_time: Some(now_ms.cast_signed()),
-                        caught_up: true,
-                        ..Batch::default()
+                        log_time: batch.caught_up.then_some(now_ms.cast_signed()),
+                        ..batch
                     };
-                    let batch = owner.views().read(&view, after, batch, usize::MAX)?;
+                    let batch = owner.views().read(&view, after, batch, bytes)?;
                     owner.deliver(batch);
                     has_read = true;
                 }
                 OwnerStep::Read { .. } => break None,
-                OwnerStep::Stop => return Ok(true),
+                OwnerStep::Stop => {
+                    self.owners.clear();
+                    break None;
+                }
             }
         };
-        self.owner = Some(owner);
-        Ok(op.map(|op| self.apply(op)).transpose()?.is_some())
+        op.map_or(Ok(()), |op| self.apply(op).map(drop))
     }
 
-    /// The rows of a view that is at this position, as a SELECT reads them.
-    pub(crate) fn rows(&self, name: &str, position: u64) -> Checked<Table> {
+    pub(crate) fn omissions(&self, name: &str, position: u64) -> Checked<Omissions> {
+        let view = self.harness.view();
+        Ok(view.omissions(view.definition(name)?.ok_or("no view")?.id, position)?)
+    }
+
+    /// The position and the rows of a view, as a SELECT reads them, unless they are the `last` ones.
+    pub(crate) fn news(
+        &self,
+        name: &str,
+        last: &mut Option<(u64, Table)>,
+    ) -> Checked<Option<(u64, Table)>> {
         let view = self.harness.view();
         let query = Definitions::read(&view)?.catalog().query(&format!("SELECT * FROM {name}"))?;
         let id = query.views()[0].id;
         let state = view.view_state(id)?.ok_or("no view")?;
-        if (state.position, state.is_ready) != (position, true) {
-            return Err(format!("expected the position {position}: {state:?}").into());
+        if !state.is_ready {
+            return Ok(None);
         }
+        let position = state.position;
         let mut engine = Engine::new(&query, Limits::default());
         for (_, json) in view.view_rows(id, &[], None, usize::MAX, usize::MAX)?.rows {
             engine.push_view(id, position, b"", &json)?;
         }
         engine.finish()?;
-        fold(&query, &Vec::from_iter(iter::from_fn(|| engine.pop())))
+        let read = Some((position, fold(&query, &Vec::from_iter(iter::from_fn(|| engine.pop())))?));
+        if read == *last {
+            return Ok(None);
+        }
+        last.clone_from(&read);
+        Ok(read)
     }
 }

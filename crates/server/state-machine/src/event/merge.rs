@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BinaryHeap};
 use crate::{
     core::{
         Fields, View,
-        rows::{block::Block, write_buffer},
+        rows::{
+            block::{Block, StoredEvent},
+            write_buffer,
+        },
     },
     event::{
         page::EventPage,
@@ -20,21 +23,30 @@ use crate::{
 use quorate_store::StoreError;
 use quorate_types::Position;
 
-/// The maximum number of streams that prefixes may select. With more, the bisections cost more than
+/// The maximum number of streams of a merge. With more, the bisections cost more than
 /// the page.
 const STREAMS_MAX: usize = 64;
 
 impl View {
+    /// The last position up to `position` that does not split the stored events of an atomic write.
+    pub fn write_boundary(&self, position: u64) -> Result<u64, StoreError> {
+        let next = Block::first_in(self.reader().as_ref(), position + 1..u64::MAX)?;
+        Ok(next.map_or(position, |block| position.min(block.write_position().saturating_sub(1))))
+    }
+
     /// The kept events after the position `after` of the streams that have one of the `names` or
-    /// begin with one of the `prefixes`. Stops once it has `bytes_max` bytes. `None` if the
-    /// prefixes select more than 64 streams: then use [`View::event_page`] with filters.
+    /// begin with one of the `prefixes`. Stops once it has `bytes_max` bytes. `None` if they
+    /// select more than 64 streams: then use [`View::stored_page`] with filters.
     pub fn merged_page(
         &self,
         names: &[&str],
         prefixes: &[&str],
         after: u64,
         bytes_max: usize,
-    ) -> Result<Option<EventPage>, StoreError> {
+    ) -> Result<Option<EventPage<StoredEvent>>, StoreError> {
+        if names.len() > STREAMS_MAX {
+            return Ok(None);
+        }
         let reader = self.reader().as_ref();
         let mut streams = BTreeMap::<String, StreamRow>::new();
         for prefix in prefixes {
@@ -75,7 +87,7 @@ impl View {
                 page.through = event.position;
                 page.position = Position::new(event.position);
                 bytes += event.size();
-                page.events.push(event.decode()?);
+                page.events.push(event);
             }
             heads.extend(spans.next().transpose()?.map(|span| Reverse((span.position, input))));
         }

@@ -51,6 +51,7 @@ pub(super) fn append(
             record_time_ms: buffer.time_of_day().as_millis(),
             id_salt: if is_derived { salt } else { None },
             time_offset_ms: buffer.now.as_millis() - buffer.time_of_day().as_millis(),
+            write_offset: buffer.events_of_unit(),
         };
         let mut count = 0;
         let mut bytes = 0;

@@ -135,7 +135,7 @@ pub(super) fn streams(topic: &str, partitions: usize) -> impl Iterator<Item = St
 }
 
 /// The streams of a topic.
-pub(super) fn streams_of(topic: &Topic) -> impl Iterator<Item = String> {
+pub fn streams_of(topic: &Topic) -> impl Iterator<Item = String> {
     let count = topic.bases.len();
     (0..).take(count).map(move |index| stream_at(&topic.name, index, count, topic.grown))
 }
@@ -199,7 +199,7 @@ pub(crate) fn require_partitions(
 
 /// The denial of an access to a topic. It must not reveal the number of partitions, so its message names
 /// the narrowest grants for both kinds of topics. Its fact `grant` is one prefix that covers both.
-pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
+pub(crate) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
     let partitions = format!("{topic}:");
     let [single, several, both] =
         [Names::exact(topic), Names::prefix(&partitions), Names::prefix(topic)]

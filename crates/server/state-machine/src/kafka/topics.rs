@@ -97,6 +97,7 @@ impl Command for CreateTopicRequest {
         for stream in streams(name, self.partitions as usize) {
             topic.bases.push(unused_stream(buffer, name, &stream)?.version);
         }
+        topic.created_after = vec![buffer.head.position.value(); topic.bases.len()];
         // The stream of this name may have been deleted with the call for streams.
         forget(buffer, name)?;
         for stream in streams(name, topic.bases.len()) {
@@ -158,6 +159,8 @@ impl Command for CreatePartitionsRequest {
             }
         }
         topic.grown |= count == 1;
+        topic.created_after.resize(count, 0);
+        topic.created_after.resize(wanted, buffer.head.position.value());
         store(buffer, name, topic_key(name), Some(topic.encode_to_vec()))?;
         // A stream `TOPIC:NUMBER` accepts limits only once it is a partition of the stored topic.
         if limits.is_some() {

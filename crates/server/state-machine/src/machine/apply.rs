@@ -472,6 +472,17 @@ fn decide(
     // Authorization precedes deduplication, so that a stored outcome goes only to a caller that is
     // still allowed.
     caller::authorize(buffer, op)?;
+    if let Op::CommitQueries(shared) = op {
+        for commit in &shared.commits {
+            let decision = decide(buffer, callers, call, &Op::CommitQuery(commit.clone()));
+            if let Err(refusal) = catch_refusal(decision)? {
+                sql::pause_for(buffer, commit, &refusal)?;
+            }
+            // Each commit is a unit of its own, so that a refusal undoes no other.
+            usage::settle(buffer)?;
+            buffer.begin();
+        }
+    }
     let command = command::of(op);
     let request_id = command.policy().request_id();
     if request_id.is_empty() {

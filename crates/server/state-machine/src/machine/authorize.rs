@@ -11,7 +11,7 @@ use crate::{
         tenant::rows::{UserRow, load_role},
     },
     group, kafka, lock, session, shard,
-    sql::roster,
+    sql::{roster, sources::require_source},
 };
 use quorate_proto::{
     auth::v1::{Access, Kind, Mode},
@@ -112,6 +112,7 @@ impl Authorizer<'_> {
                 let mut versions = all.iter().filter(|query| query.name == *name);
                 versions.try_for_each(|query| self.check_all(&roster::Needs(query, &all)))
             }
+            Requirement::Source(name) => require_source(reader, rights, name),
             Requirement::ShardService(name) => match shard::find_set(reader, name)? {
                 Some(set) => {
                     let service = Names::exact(&set.service);

@@ -32,6 +32,7 @@ use crate::{
     kafka::{self, offsets::Subscription},
     machine::reports::Areas,
     snapshot::{SnapshotError, SnapshotLoader},
+    sql,
 };
 use quorate_proto::{event::v1::Removals, kafka::v1::Topic};
 use quorate_store::{Batch, Row, Store, StoreError};
@@ -99,6 +100,7 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
         limits.operations = WRITE_LIMITS.operations;
     }
     group::count_waiting(&mut buffer)?;
+    pause_readers_of_topics(&mut buffer)?;
     usage::settle(&mut buffer)?;
     let finished = buffer.finish();
     store.commit_changes(finished.batch)?;
@@ -172,6 +174,23 @@ fn count_offsets(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let topic = text(fields.rest())?;
         buffer.delete(key);
         kafka::offsets::subscribe(buffer, &group, &topic, Some(Subscription::decode(&value)?))?;
+    }
+    Ok(())
+}
+
+/// In release 0.2, a topic's name selected only the stream of that name, and users added the other
+/// partitions with UNION ALL. Such a query would now count those twice.
+fn pause_readers_of_topics(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    for query in sql::roster::all(buffer)? {
+        for name in &query.streams.inputs {
+            if sql::sources::streams(buffer, name)?.len() > 1 {
+                let reason = format!(
+                    "FROM STREAM '{name}' now reads all partitions of that topic, and read at most one \
+                     in release 0.2: create the query again with only that source"
+                );
+                sql::pause(buffer, query.id, &reason, sql::Pause::Draining)?;
+            }
+        }
     }
     Ok(())
 }

@@ -2,11 +2,13 @@
 //!
 //! A definition cannot be dropped while another one uses it. It can be replaced only together with the
 //! views that use it, and not while a query does; all of them get a new id. So a statement that a node
-//! has checked stays valid if the definitions that it names still have the same ids.
+//! has checked stays valid if the definitions that it names still have the same ids. `dependants.rs` has
+//! the exception for a user that has lost its grant.
 
 use prost::Message as _;
 
 use super::{
+    dependants,
     query_row::MEMBER_SHIFT,
     roster::{Assignment, Roster},
     versions::{self, definition_key as key, replacement_key},
@@ -260,7 +262,7 @@ fn create(
             add_query(buffer, &mut queries, member, new.id)?;
             roster = Some(queries);
         }
-        buffer.save(key(&new.name), &new);
+        dependants::save(buffer, &new, or_replace && number > 0)?;
         all.insert(at, new);
         created.push(definition_of(member));
     }
@@ -320,7 +322,11 @@ fn replace_view(
         let all = load_all(buffer, Table::Definition)?;
         check_uses(buffer, &all, member)?;
         let breaks = |reader: &Definition| is_query(reader) || new.columns != old.columns;
-        check_unused(buffer, &all, &new.name, breaks)?;
+        versions::check_retained(buffer, old, member)?;
+        // `release` may pause queries in the stored roster.
+        roster.save(buffer)?;
+        release(buffer, &all, &new.name, breaks)?;
+        roster = Roster::load(buffer)?;
         add_query(buffer, &mut roster, member, new.id)?;
         buffer.save(replacement_key(&new.name), &new);
         check_limits(buffer, all, &[&new])?;
@@ -383,21 +389,29 @@ fn check_uses(
     Ok(())
 }
 
-/// Refuses if a definition or a replacement uses a name, and `breaks` without it.
-fn check_unused(
-    buffer: &WriteBuffer<'_>,
+/// Prepares the end of a definition. Refuses if another one, or a replacement, uses its name and `breaks`
+/// without it, unless that one's grant is gone.
+fn release(
+    buffer: &mut WriteBuffer<'_>,
     all: &[Definition],
     name: &String,
     breaks: impl Fn(&Definition) -> bool,
 ) -> Result<(), Error> {
     let waiting = load_all(buffer, Table::Replacement)?;
-    let user = all.iter().chain(&waiting).find(|other| other.uses.contains(name) && breaks(other));
-    user.map_or(Ok(()), |user| Err(in_use(buffer, name, user).into()))
+    for user in
+        all.iter().chain(&waiting).filter(|other| other.uses.contains(name) && breaks(other))
+    {
+        if dependants::has_grant(buffer, user, name)? {
+            return Err(in_use(buffer, name, user).into());
+        }
+        dependants::orphan(buffer, user, name)?;
+    }
+    Ok(())
 }
 
 /// Checks that the members after the first are exactly the current readers of the first.
 fn check_readers(
-    buffer: &WriteBuffer<'_>,
+    buffer: &mut WriteBuffer<'_>,
     all: &[Definition],
     members: &[CreateDefinition],
     replaces: bool,
@@ -409,15 +423,14 @@ fn check_readers(
         return Err(outdated(&view.name).into());
     }
     plant!(UsedDefinitionReplaced => return Ok(()));
-    let mut readers = all.iter().filter(|other| replaces && other.uses.contains(name));
-    match readers.find(|reader| checked().all(|view| view.name != reader.name)) {
-        // No current reader is missing, so only the replacements that wait are left to check.
-        None => check_unused(buffer, &[], name, |_| replaces),
-        Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
-            Err(outdated(&view.name).into())
-        }
-        Some(reader) => Err(in_use(buffer, name, reader).into()),
+    let breaks = |reader: &Definition| replaces && checked().all(|view| view.name != reader.name);
+    let mut missing = all.iter().filter(|other| other.uses.contains(name) && breaks(other));
+    if let Some(view) =
+        missing.find(|view| view.kind() == ObjectKind::View && may_read(buffer, &view.name))
+    {
+        return Err(outdated(&view.name).into());
     }
+    release(buffer, all, name, breaks)
 }
 
 fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
@@ -446,12 +459,16 @@ fn check_limits(
     mut all: Vec<Definition>,
     new: &[&Definition],
 ) -> Result<(), Error> {
+    let current = all.len();
     all.extend(load_all(buffer, Table::Replacement)?);
     let sizes = |size: fn(&Definition) -> usize| {
         Vec::from_iter(all.iter().map(|definition| (&*definition.name, size(definition))))
     };
+    // A replacement counts with its view, so that a view can be corrected at the limit.
+    let mut queries = sizes(|definition| is_query(definition).into());
+    queries.truncate(current);
     let limits = [
-        ("persistent queries", QUERIES_MAX, sizes(|definition| is_query(definition).into())),
+        ("persistent queries", QUERIES_MAX, queries),
         ("sources, views and queries", DEFINITIONS_MAX, sizes(|_| 1)),
         ("bytes of definitions", CATALOG_BYTES_MAX, sizes(Definition::encoded_len)),
     ];
@@ -545,7 +562,7 @@ impl Command for DropDefinition {
             None if self.if_exists => return changed(false),
             None => return Err(not_found(self.kind(), name).into()),
         };
-        let unused = check_unused(buffer, &all, name, |_| true);
+        let unused = release(buffer, &all, name, |_| true);
         plant!(UsedDefinitionDropped => let unused = unused.or(Ok::<(), Error>(())));
         unused?;
         if is_query(old) {

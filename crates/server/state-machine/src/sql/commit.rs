@@ -14,6 +14,7 @@ use super::{
     },
     roster::Roster,
     versions, view_commit,
+    view_rows::VIEW_CHANGES_MAX,
 };
 use crate::core::{
     Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement, Retry,
@@ -22,11 +23,26 @@ use crate::core::{
     settings::PlantedPanic,
 };
 use quorate_proto::{
-    command::v1::{CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer},
+    command::v1::{
+        CommitQueries, CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer,
+    },
     event::v1::AppendRequest,
 };
 use quorate_store::StoreError;
 use quorate_types::plant;
+
+/// The most commits that share an entry.
+pub const SHARED_COMMITS_MAX: usize = 100;
+
+const POLICY: Policy<'static> = Policy {
+    subject: &[],
+    retry: Retry::WithoutId,
+    disk: Disk::AddsEvents,
+    rate: Rate::CountedEarlier,
+    quota: QuotaCheck::Enforced,
+    precheck: Precheck::None,
+    streams: &[],
+};
 
 /// A part of a checkpoint.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -43,15 +59,7 @@ struct Chunk {
 /// The owner reads the effect from the state, as it must after an unknown outcome anyway.
 impl Command for CommitQuery {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::WithoutId,
-            disk: Disk::AddsEvents,
-            rate: Rate::CountedEarlier,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        POLICY
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -128,10 +136,43 @@ impl Command for CommitQuery {
     }
 }
 
+impl Command for CommitQueries {
+    fn policy(&self) -> Policy<'_> {
+        POLICY
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::Node);
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        Vec::new()
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let rows: usize =
+            self.commits.iter().map(|part| part.changes.len() + part.events.len()).sum();
+        if self.commits.len() > SHARED_COMMITS_MAX || rows > VIEW_CHANGES_MAX {
+            return Err(invalid("`commits` has too many commits or rows for one entry"));
+        }
+        // A part without progress may stand for the whole work of an entry.
+        if self.commits.iter().any(|part| part.progress.is_none()) {
+            return Err(invalid("each of `commits` must have `progress`"));
+        }
+        Ok(())
+    }
+
+    /// The machine has applied each commit as a command of its own, with the rights of its query.
+    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        done(Done {})
+    }
+}
+
 fn is_empty(part: &CommitQuery) -> bool {
     part.state.is_empty()
         && part.events.is_empty()
         && part.changes.is_empty()
+        && part.log.is_empty()
         && part.progress.is_none()
 }
 
@@ -181,6 +222,8 @@ fn store(
     row.output_to = staged.output_to;
     row.progress = progress;
     row.has_started = true;
+    row.omissions = part.omissions.clone().unwrap_or_default();
+    row.recovered_at = part.recovered_at;
     row.cursors.clone_from(&part.cursors);
     row.commit_time = Some(buffer.time_of_day().to_timestamp());
     append

@@ -1,13 +1,14 @@
 //! Records which input of persistent queries was removed, and which input materialized views lack.
 //!
 //! Every append to a full stream trims it, so an index finds the stream's readers: with one lookup
-//! for its name, and one for each length that prefixes have.
+//! for its name, one for its topic, and one for each length that prefixes have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     query_row::{QueryRow, creating_entry, query_key, trimmed_key},
     roster::{Assignment, Roster},
+    sources,
     view_rows::ViewMeta,
 };
 use crate::core::{
@@ -57,7 +58,7 @@ pub(super) fn index(
     Ok(())
 }
 
-fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {
+pub(super) fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {
     reader.get(&trimmed_key(query))?.as_deref().map_or(Ok(0), read_number)
 }
 
@@ -106,7 +107,9 @@ fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u
     let name = stream.as_bytes();
     let mut ids = Vec::new();
     let prefixes = lengths.all.iter().map_while(|&length| name.get(..length as usize));
-    for key in prefixes.map(|prefix| input_key(true, prefix)).chain([input_key(false, name)]) {
+    let names = [stream].into_iter().chain(sources::topic_of(reader, stream)?);
+    let names = names.map(|name| input_key(false, name.as_bytes()));
+    for key in prefixes.map(|prefix| input_key(true, prefix)).chain(names) {
         ids.extend(load::<Numbers>(reader, &key)?.unwrap_or_default().all);
     }
     Ok(ids)
@@ -124,7 +127,7 @@ pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Resu
     let blocks = &buffer.applied.events[first_block..];
     let mut new = BTreeMap::new();
     for run in blocks.chunk_by(|one, next| one.stream() == next.stream()) {
-        let first = *run[0].positions().start();
+        let first = run[0].write_position();
         let last = *run[run.len() - 1].positions().end();
         for query in readers(buffer, &lengths, run[0].stream())? {
             new.entry(query).or_insert((first, last)).1 = last;

@@ -8,10 +8,14 @@
 mod catalog;
 mod commit;
 mod definitions;
+mod dependants;
 pub(crate) mod inputs;
+mod omissions;
+mod pause;
 mod query_row;
 mod quota;
 pub(crate) mod roster;
+pub(crate) mod sources;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -22,12 +26,16 @@ mod view_rows;
 mod view_state;
 
 pub use catalog::{MEMBERS_MAX, SQL_BYTES_MAX, definition_not_found, kind_name};
+pub use commit::SHARED_COMMITS_MAX;
+pub use omissions::SKIPPED_POSITIONS_KEPT;
+pub(crate) use pause::{Pause, pause};
 pub use query_row::QueryRow;
 pub(crate) use query_row::{has_dropped_rows, sweep, sweep_view};
 pub(crate) use quota::resume_waiting;
 pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;
-pub(crate) use status::pause_if_refused;
+pub(crate) use status::{pause_for, pause_if_refused};
+pub use view_log::ChunkWriter;
 pub(crate) use view_rows::recount;
 pub use view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewPage};
 pub use view_state::ViewState;

@@ -11,7 +11,7 @@ use crate::core::{
 use crate::event::sweep::is_spent;
 use quorate_proto::{
     command::v1::ViewCursor,
-    sql::v1::{Progress, QueryOptions},
+    sql::v1::{Omissions, Progress, QueryOptions},
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime};
@@ -75,6 +75,19 @@ pub struct QueryRow {
     /// key it may have read before.
     #[prost(uint64, tag = "23")]
     pub removed_tombstone: u64,
+    /// What its own result lacks. The counts of skipped and late events are those of `progress`.
+    #[prost(message, required, tag = "24")]
+    pub omissions: Omissions,
+    /// The position at which its count of failed expressions last fell to 0.
+    #[prost(uint64, tag = "25")]
+    pub recovered_at: u64,
+    /// Earlier values of 'skip-position' that the query has not passed, since an atomic write can have
+    /// several malformed events.
+    #[prost(uint64, repeated, tag = "26")]
+    pub earlier_skips: Vec<u64>,
+    /// Whether a definition that it reads was dropped or replaced. It can never resume.
+    #[prost(bool, tag = "27")]
+    pub(super) is_orphaned: bool,
 }
 
 /// A commit whose last part is missing.

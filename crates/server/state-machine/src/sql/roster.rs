@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use crate::{
     core::{
         Command, Error, Key, Names, Policy, Record, Require, Requirement, Requires, Table, View,
-        WriteBuffer, done, invalid, rows::write_buffer,
+        WriteBuffer, done, invalid, limits::check_size, rows::write_buffer,
     },
     session::{self, Kind},
 };
@@ -21,6 +23,7 @@ use quorate_proto::{
         outcome::Result as Answer,
     },
     session::v1::OpenSessionResponse,
+    split_partition,
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, NodeId, SessionId};
@@ -77,8 +80,7 @@ impl Assignment {
 
     /// Lets the query run as the caller of the current command.
     pub(super) fn adopt(&mut self, buffer: &WriteBuffer<'_>) {
-        let jwt = buffer.rights.as_ref().and_then(|rights| rights.carried_jwt().cloned());
-        self.jwt = jwt.map(|jwt| JwtIdentity { outlives_token: true, expires_ms: 0, ..jwt });
+        self.jwt = lasting_jwt(buffer);
         self.user = buffer.requester().user;
     }
 
@@ -95,8 +97,10 @@ impl Assignment {
         self.epoch = 0;
     }
 
+    /// Whether it reads a stream, or would if that became a partition.
     pub(crate) fn reads(&self, stream: &str) -> bool {
-        self.streams.inputs.iter().any(|input| input == stream)
+        let (topic, _) = split_partition(stream);
+        self.streams.inputs.iter().any(|input| input == stream || input == topic)
             || self.streams.input_prefixes.iter().any(|prefix| stream.starts_with(prefix))
     }
 
@@ -113,6 +117,15 @@ pub(super) struct Roster {
     /// The session of each node that has offered itself.
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     offers: BTreeMap<u64, u64>,
+    /// The secret that signs resume tokens.
+    #[prost(bytes = "bytes", tag = "3")]
+    token_key: Bytes,
+}
+
+/// The identity of the current command's caller, if it has a JWT, beyond the expiry of that.
+pub(super) fn lasting_jwt(buffer: &WriteBuffer<'_>) -> Option<JwtIdentity> {
+    let jwt = buffer.rights.as_ref()?.carried_jwt()?.clone();
+    Some(JwtIdentity { outlives_token: true, expires_ms: 0, ..jwt })
 }
 
 /// The first persistent query that satisfies `fits`.
@@ -140,7 +153,7 @@ impl Roster {
             self.queries[at].node = node;
             self.queries[at].epoch = buffer.entry_number();
         }
-        if self == Self::default() {
+        if self.queries.is_empty() && self.offers.is_empty() {
             buffer.delete(Key::of(Table::QueryRoster));
         } else {
             buffer.save(Key::of(Table::QueryRoster), &self);
@@ -196,12 +209,16 @@ impl Command for AssignQueries {
     }
 
     fn check(&self) -> Result<(), Refusal> {
+        check_size("`token_key`", self.token_key.len(), 32)?;
         if self.node_id == 0 { Err(invalid("`node_id` is 0")) } else { Ok(()) }
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut roster = Roster::load(buffer)?;
         roster.remove_expired(buffer)?;
+        if roster.token_key.is_empty() {
+            roster.token_key = self.token_key.clone();
+        }
         let mut session_id = self.session_id;
         let offered = roster.offers.get(&self.node_id) == Some(&session_id);
         if offered && self.leaves {
@@ -241,6 +258,11 @@ pub struct QueryShare {
 }
 
 impl View {
+    /// The secret that signs resume tokens; empty until a node has offered itself for queries.
+    pub fn token_key(&self) -> Result<Bytes, StoreError> {
+        Ok(Roster::load(self.reader().as_ref())?.token_key)
+    }
+
     /// The share of a node. `session` is from the outcome of the last `AssignQueries` of the node's
     /// current process; 0 before the first.
     pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<QueryShare, StoreError> {
@@ -254,8 +276,11 @@ impl View {
         let expired = roster.remove_expired(self.reader().as_ref())?;
         let offered = roster.offers.get(&node_id) == Some(&session_id);
         roster.queries.retain(|query| offered && query.node == node_id);
-        let assign =
-            (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
+        let assign = (expired || !offered).then_some(AssignQueries {
+            node_id,
+            session_id,
+            ..Default::default()
+        });
         Ok(QueryShare { is_needed: true, paused, assign, queries: roster.queries })
     }
 }
@@ -277,7 +302,7 @@ impl Requires for QueryStreams {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
         // Grants name views, so `Needs` and `Definition::uses` cover those.
         let Self { inputs, input_prefixes, output, late, input_views: _ } = self;
-        inputs.iter().for_each(|stream| require(Requirement::read(GrantKind::Stream, stream)));
+        inputs.iter().for_each(|name| require(Requirement::Source(name)));
         input_prefixes.iter().for_each(|prefix| {
             require(Requirement::over(Access::Read, GrantKind::Stream, Names::prefix(prefix)))
         });

@@ -6,7 +6,8 @@
 
 use super::{
     catalog::{check_name, not_found},
-    query_row::{QueryRow, query_key, trimmed_key},
+    pause::{Pause, pause},
+    query_row::{QueryRow, query_key},
     quota,
     roster::{self, Assignment, Roster},
     view_state::hide_quotes,
@@ -24,6 +25,7 @@ use quorate_proto::{
         CatalogChanged, CommitQuery, Done, Origin, Outcome, PauseQuery, Reason, Refusal,
         ResumeQuery, outcome::Result as Answer,
     },
+    refusal,
     sql::v1::{
         ListQueriesRequest, ListQueriesResponse, ObjectKind, QueryOptions, QueryState, QueryStatus,
     },
@@ -33,6 +35,9 @@ use quorate_types::plant;
 
 /// The longest reason for a pause, in bytes.
 pub const REASON_BYTES_MAX: usize = 2_048;
+
+/// The most events that a query has yet to skip by their positions.
+const SKIPS_MAX: usize = 100;
 
 impl Command for PauseQuery {
     fn policy(&self) -> Policy<'_> {
@@ -86,41 +91,6 @@ fn versions(buffer: &WriteBuffer<'_>, name: &str, id: u64) -> Result<Vec<Assignm
     Ok(queries)
 }
 
-/// How a query is paused.
-#[derive(Clone, Copy)]
-enum Pause {
-    /// The query loses its owner.
-    AtOnce,
-    /// The query keeps an owner until its committed output is appended.
-    Draining,
-    /// The query keeps an owner, which waits for this many bytes of memory.
-    ForMemory(u64),
-}
-
-fn pause(
-    buffer: &mut WriteBuffer<'_>,
-    id: u64,
-    reason: &str,
-    how: Pause,
-) -> Result<(), StoreError> {
-    let mut roster = Roster::load(buffer)?;
-    let mut row = QueryRow::load(buffer, id)?;
-    if !row.has_started {
-        // The query starts with the oldest event that is retained now.
-        row.has_started = true;
-        buffer.delete(trimmed_key(id));
-    }
-    reason.clone_into(&mut row.reason);
-    buffer.save(query_key(id), &row);
-    for query in roster.queries.iter_mut().filter(|query| query.id == id) {
-        query.paused = matches!(how, Pause::AtOnce | Pause::Draining);
-        query.draining = matches!(how, Pause::Draining) && row.has_pending_output();
-        query.awaited_bytes = if let Pause::ForMemory(bytes) = how { bytes } else { 0 };
-        query.disown();
-    }
-    roster.save(buffer)
-}
-
 /// Pauses a query if its commit was refused, instead of returning the refusal. Only a refusal of
 /// the commit's own form or size goes back to the owner.
 pub(crate) fn pause_if_refused(
@@ -133,6 +103,16 @@ pub(crate) fn pause_if_refused(
     if is_malformed || buffer.rights.is_some() {
         return Ok(decision?);
     }
+    pause_for(buffer, commit, refusal)?;
+    done(Done {})
+}
+
+/// Undoes a refused commit, and pauses its query.
+pub(crate) fn pause_for(
+    buffer: &mut WriteBuffer<'_>,
+    commit: &CommitQuery,
+    refusal: &Refusal,
+) -> Result<(), StoreError> {
     let reason = match refusal.metadata.get("erasure_id") {
         // The reason outlasts the erasure, so it must not name the stream.
         Some(id) => &format!(
@@ -145,12 +125,12 @@ pub(crate) fn pause_if_refused(
     let is_current =
         |query: &Assignment| (query.id, query.epoch) == (commit.query_id, commit.epoch);
     if let Some(query) = roster::find(buffer, is_current)? {
-        tracing::warn!(query = ?query.name, reason, "query paused");
+        tracing::warn!(query = ?query.name, "query paused");
         plant!(ForeignQueryPaused => let query = roster::all(buffer)?.remove(0));
         pause(buffer, query.id, reason, Pause::AtOnce)?;
         quota::wait(buffer, query.id, refusal)?;
     }
-    done(Done {})
+    Ok(())
 }
 
 impl Command for ResumeQuery {
@@ -184,16 +164,22 @@ impl Command for ResumeQuery {
 }
 
 /// Returns whether anything has changed.
-fn resume(
-    buffer: &mut WriteBuffer<'_>,
-    request: &ResumeQuery,
-    id: u64,
-) -> Result<bool, StoreError> {
+fn resume(buffer: &mut WriteBuffer<'_>, request: &ResumeQuery, id: u64) -> Result<bool, Error> {
     let mut roster = Roster::load(buffer)?;
     let Some(query) = roster.queries.iter_mut().find(|query| query.id == id) else {
         return Ok(false);
     };
     let mut row = QueryRow::load(buffer, query.id)?;
+    if row.is_orphaned {
+        // The new version of such a view may still resume.
+        let is_replaced =
+            roster.queries.iter().any(|other| other.name == request.name && other.id > id);
+        return if is_replaced {
+            Ok(false)
+        } else {
+            Err(refusal(Reason::QueryFailed, row.reason).into())
+        };
+    }
     if request.epoch != 0 {
         // The owner has reserved the memory, so the query stays with it.
         let changed = query.epoch == request.epoch && query.awaited_bytes > 0;
@@ -214,6 +200,17 @@ fn resume(
         skip_position: new.skip_position.or(old.skip_position),
         skip_invalid: new.skip_invalid.or(old.skip_invalid),
     };
+    if let Some(next) = new.skip_position {
+        let unread = row.progress.position + 1..next;
+        row.earlier_skips.extend(old.skip_position);
+        row.earlier_skips.retain(|position| unread.contains(position));
+        if row.earlier_skips.len() >= SKIPS_MAX {
+            let message = format!(
+                "a query skips at most {SKIPS_MAX} events at once by position: use 'on-error' = 'skip'"
+            );
+            return Err(refusal(Reason::InvalidArgument, message).into());
+        }
+    }
     // A query without a user runs as the one that resumes it.
     let (actor, jwt) = query.caller();
     let adopts = buffer.requester().user != 0
@@ -275,7 +272,7 @@ impl View {
                 break;
             }
             let mut row = QueryRow::load(reader, query.id)?;
-            hide_quotes(viewer, query, &roster.queries, &mut row);
+            hide_quotes(self, query, &roster.queries, &mut row)?;
             let view = self.view_status(query.id, is_replacement)?;
             if view.is_some() && row.reason.is_empty() {
                 // A view that runs may wait for a paused input.
@@ -289,7 +286,9 @@ impl View {
             };
             let mut progress = row.progress.clone();
             progress.caught_up &= state == QueryState::Running && !row.has_pending_output();
+            let position = view.map_or(progress.position, |view| view.position);
             page.queries.push(QueryStatus {
+                omissions: Some(self.omissions(query.id, position)?),
                 name: query.name.clone(),
                 state: state.into(),
                 reason: row.reason,

@@ -57,7 +57,7 @@ fn change(h: &mut Harness, op: Op) -> u64 {
 
 /// Starts a node, and returns its session.
 fn offer(h: &mut Harness, node_id: u64) -> u64 {
-    h.apply(Op::AssignQueries(AssignQueries { node_id, session_id: 0, leaves: false }));
+    h.apply(Op::AssignQueries(AssignQueries { node_id, session_id: 0, ..Default::default() }));
     h.index().value()
 }
 
@@ -210,11 +210,16 @@ fn queries_are_spread_evenly_and_only_those_of_a_lost_node_move() {
     assert!(before.iter().all(|share| share.queries.len() == 2 && share.assign.is_none()));
     let sessions = vec![ExpiredSession { session_id: nodes[2].1, epoch: 1 }];
     h.apply(Op::ExpireSessions(ExpireSessions { term: 1, sessions }));
-    h.apply(Op::AssignQueries(shares(&h)[0].assign.unwrap()));
+    h.apply(Op::AssignQueries(shares(&h)[0].assign.clone().unwrap()));
     assert_eq!(shares(&h).map(|share| share.queries.len()), [3, 3, 0]);
     let mut kept = before[..2].iter().flat_map(|share| &share.queries);
     assert!(kept.all(|query| assignments(&h).contains(query)));
-    h.apply(Op::AssignQueries(AssignQueries { node_id: 2, session_id: nodes[1].1, leaves: true }));
+    h.apply(Op::AssignQueries(AssignQueries {
+        node_id: 2,
+        session_id: nodes[1].1,
+        leaves: true,
+        ..Default::default()
+    }));
     assert_eq!(shares(&h).map(|share| share.queries.len()), [6, 0, 0]);
 }
 

@@ -47,6 +47,25 @@ pub(super) fn check_stays(
     }
 }
 
+/// Refuses a new version of a view that could not read the events that the old one has counted.
+pub(super) fn check_retained(
+    buffer: &WriteBuffer<'_>,
+    old: &Definition,
+    new: &CreateDefinition,
+) -> Result<(), Error> {
+    let trimmed = inputs::load_trimmed(buffer, old.id)?;
+    if trimmed <= new.start_after || new.options.is_some_and(|options| options.skip_trimmed()) {
+        return Ok(());
+    }
+    let message = format!(
+        "input events of materialized view \"{}\" up to position {trimmed} were removed, so a new \
+         version would lack their totals: create a second view, or accept the loss by WITH \
+         ('on-trimmed' = 'skip') before AS",
+        old.name
+    );
+    Err(refusal(Reason::QueryFailed, message).with("position", trimmed).into())
+}
+
 /// Adds the query of a command to the roster, which the caller stores.
 pub(super) fn add(
     buffer: &mut WriteBuffer<'_>,
@@ -78,7 +97,9 @@ pub(super) fn add(
         view.save(buffer, id);
     }
     payers::record(buffer, Table::QueryState, id, prefix_namespace(&query.name));
-    let row = QueryRow::new(command.options.unwrap_or_default(), start_after, last);
+    let mut row = QueryRow::new(command.options.unwrap_or_default(), start_after, last);
+    // A replacement must not lose what is removed before its first read either.
+    row.has_started = roster.queries.iter().any(|old| old.name == query.name);
     buffer.save(query_key(id), &row);
     let at = roster.queries.partition_point(|other| other.name <= query.name);
     roster.queries.insert(at, query);

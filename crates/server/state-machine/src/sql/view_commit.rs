@@ -9,6 +9,7 @@
 use super::{
     query_row::QueryRow,
     roster::{Assignment, Roster},
+    view_log,
     view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewMeta},
 };
 use crate::core::{
@@ -28,6 +29,10 @@ const VIEW_LOG_HELD: (u64, u64) = (256 << 20, 4);
 pub(super) fn check_form(part: &CommitQuery) -> Result<(), Refusal> {
     if part.changes.len() > VIEW_CHANGES_MAX {
         return Err(too_many("`changes`", part.changes.len(), VIEW_CHANGES_MAX));
+    }
+    if part.log.len() > VIEW_CHANGES_MAX || part.log.iter().any(|chunk| view_log::count(chunk) == 0)
+    {
+        return Err(invalid("`log` has too many chunks, or an empty one"));
     }
     for change in &part.changes {
         check_size("the key of a change", change.key.len(), VIEW_KEY_BYTES_MAX)?;
@@ -62,7 +67,7 @@ fn check(buffer: &WriteBuffer<'_>, query: &Assignment, part: &CommitQuery) -> Re
         if position > buffer.head.position.value() {
             return Err(invalid("`position` is after the last event").into());
         }
-    } else if !part.changes.is_empty() {
+    } else if !part.changes.is_empty() || !part.log.is_empty() {
         return Err(invalid("only a materialized view has `changes`").into());
     }
     Ok(())
@@ -88,7 +93,7 @@ pub(super) fn store(
     let is_clear = view.sweep(buffer, query.id)?;
     if is_clear {
         let first = view.totals.next_change;
-        view.write(buffer, query.id, &part.changes, part.progress.is_some())?;
+        view.write(buffer, query.id, part)?;
         if let Some(progress) = &part.progress {
             view.pass_input(progress.position);
             let has_cursor = |id: &u64| part.cursors.iter().any(|cursor| cursor.view_id == *id);

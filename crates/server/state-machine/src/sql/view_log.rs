@@ -1,5 +1,6 @@
 //! The changelog of a materialized view: its changes, numbered from 0, in chunks.
 //!
+//! The view's owner makes the chunks, so a step costs the other nodes nearly nothing.
 //! The chunks of an unfinished commit are stored like the others. Readers never see them, because
 //! they stop at the view's next number.
 
@@ -8,16 +9,56 @@ use prost::Message as _;
 use crate::core::{
     Key, Table, WriteBuffer, decode, miscounted, rows::sizes::ROW_BYTES, rows::tables::last_number,
 };
-use quorate_proto::command::v1::ViewChange;
+use quorate_proto::command::v1::{ViewChange, ViewChunk};
 use quorate_store::{Reader, Row, StoreError};
 
 /// A chunk ends after this many bytes. A read of one change reads them all.
 const VIEW_CHUNK_BYTES: usize = 16 << 10;
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct Chunk {
-    #[prost(message, repeated, tag = "1")]
-    changes: Vec<ViewChange>,
+/// The number of `ViewChunk::changes`.
+const CHANGES_FIELD: u32 = 1;
+
+/// Collects changes into chunks.
+#[derive(Debug, Default)]
+pub struct ChunkWriter {
+    /// The encoded chunk so far, and the number of its changes.
+    encoded: Vec<u8>,
+    count: u32,
+}
+
+impl ChunkWriter {
+    /// Adds a change. Returns a chunk if that has filled one.
+    pub fn add(&mut self, change: &ViewChange) -> Option<ViewChunk> {
+        prost::encoding::message::encode(CHANGES_FIELD, change, &mut self.encoded);
+        self.count += 1;
+        if self.encoded.len() < VIEW_CHUNK_BYTES { None } else { self.finish() }
+    }
+
+    /// The chunk with the remaining changes, if there are any.
+    pub fn finish(&mut self) -> Option<ViewChunk> {
+        let Self { encoded, count } = core::mem::take(self);
+        (count > 0).then(|| ViewChunk {
+            changes: Vec::new(),
+            compressed: lz4_flex::block::compress_prepend_size(&encoded).into_boxed_slice().into(),
+            compressed_count: count,
+        })
+    }
+}
+
+/// The number of a chunk's changes.
+pub(super) fn count(chunk: &ViewChunk) -> u64 {
+    chunk.changes.len() as u64 + u64::from(chunk.compressed_count)
+}
+
+fn uncompressed(chunk: ViewChunk) -> Result<ViewChunk, StoreError> {
+    if chunk.compressed.is_empty() {
+        return Ok(chunk);
+    }
+    let encoded =
+        lz4_flex::block::decompress_size_prepended(&chunk.compressed).map_err(|error| {
+            StoreError::Corrupt(format!("the changes of a view are malformed: {error}"))
+        })?;
+    decode(bytes::Bytes::from(encoded))
 }
 
 /// The key of the chunk whose last change has this number.
@@ -30,28 +71,12 @@ pub(super) const fn counted_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + ROW_BYTES
 }
 
-/// Stores changes, the first of which has the number `first`. Returns the bytes that they count.
-pub(super) fn append(
-    buffer: &mut WriteBuffer<'_>,
-    id: u64,
-    first: u64,
-    changes: Vec<ViewChange>,
-) -> u64 {
-    let end = first + changes.len() as u64;
-    let mut chunk = Chunk::default();
-    let mut chunk_bytes = 0;
-    let mut counted = 0;
-    for (number, change) in (first..).zip(changes) {
-        chunk_bytes += change.encoded_len();
-        chunk.changes.push(change);
-        if chunk_bytes >= VIEW_CHUNK_BYTES || number + 1 == end {
-            let key = chunk_key(id, number);
-            let value = core::mem::take(&mut chunk).encode_to_vec();
-            chunk_bytes = 0;
-            counted += counted_bytes(&key, &value);
-            buffer.put(key, value);
-        }
-    }
+/// Stores a chunk whose last change has the number `last`. Returns the bytes that it counts.
+pub(super) fn append(buffer: &mut WriteBuffer<'_>, id: u64, last: u64, chunk: &ViewChunk) -> u64 {
+    let key = chunk_key(id, last);
+    let value = chunk.encode_to_vec();
+    let counted = counted_bytes(&key, &value);
+    buffer.put(key, value);
     counted
 }
 
@@ -72,7 +97,7 @@ pub(super) fn read(
     let mut bytes = 0;
     for row in reader.scan(&chunk_key(id, numbers.start), Some(&chunk_key(id, numbers.end))) {
         let (key, value) = row?;
-        let chunk: Chunk = decode(value)?;
+        let chunk = uncompressed(decode(value)?)?;
         let wanted = last_number(&key)? - numbers.start + 1;
         let passed = (chunk.changes.len() as u64).saturating_sub(wanted);
         for change in chunk.changes.into_iter().skip(passed as usize) {

@@ -17,7 +17,7 @@ use crate::{
     event::sweep::{is_spent, resume_time, spend, work_of},
 };
 use quorate_proto::{
-    command::v1::{Reason, Refusal, ViewChange},
+    command::v1::{CommitQuery, Reason, Refusal, ViewChange},
     refusal,
 };
 use quorate_store::{Reader, Row, Rows, StoreError};
@@ -146,6 +146,9 @@ pub(super) struct ViewMeta {
     /// Whether the last commit had no cursor for one of the views that this view reads.
     #[prost(bool, tag = "11")]
     pub(super) lacks_cursor: bool,
+    /// At least what the overlay of an unfinished commit counts against a quota.
+    #[prost(uint64, tag = "12")]
+    overlay_bytes: u64,
 }
 
 fn view_key(id: u64) -> Key {
@@ -215,13 +218,14 @@ impl ViewMeta {
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         id: u64,
-        changes: &[ViewChange],
-        is_last: bool,
+        part: &CommitQuery,
     ) -> Result<(), Error> {
+        let CommitQuery { changes, log, .. } = part;
+        let is_last = part.progress.is_some();
         // The overlay is needed once a part other than the last has changes.
-        let is_staged = self.staged.is_some() || !(is_last || changes.is_empty());
+        let is_staged =
+            self.staged.is_some() || !(is_last || (changes.is_empty() && log.is_empty()));
         let mut totals = self.staged.unwrap_or(self.totals);
-        let mut logged = Vec::with_capacity(changes.len());
         let mut read_bytes = 0;
         for change in changes {
             let before = get(buffer, id, &change.key, is_staged)?.unwrap_or_default();
@@ -237,18 +241,22 @@ impl ViewMeta {
                 totals.add_row(&change.key, &change.after);
             }
             if is_staged {
-                buffer.put_copy(overlay_key(id, &change.key), &change.after);
+                let key = overlay_key(id, &change.key);
+                self.overlay_bytes += counted_bytes(&key, &change.after);
+                buffer.put_copy(key, &change.after);
             } else {
                 set(buffer, id, &change.key, &change.after);
             }
-            logged.push(ViewChange { before, ..change.clone() });
         }
-        totals.log_bytes += view_log::append(buffer, id, totals.next_change, logged);
-        totals.next_change += changes.len() as u64;
+        for chunk in log {
+            totals.next_change += view_log::count(chunk);
+            totals.log_bytes += view_log::append(buffer, id, totals.next_change - 1, chunk);
+        }
         if is_last {
             self.totals = totals;
             self.staged = None;
             self.is_folding = is_staged;
+            self.overlay_bytes = 0;
         } else if is_staged {
             self.staged = Some(totals);
         }
@@ -299,10 +307,8 @@ impl ViewMeta {
         let Some(staged) = self.staged.take() else { return 0 };
         self.is_abandoned = true;
         schedule_sweep(buffer, id);
-        // Each change is stored twice: in the changelog, and in the overlay under a key of its own.
-        let keys = (staged.next_change - self.totals.next_change)
-            * counted_bytes(&overlay_key(id, b""), b"");
-        2 * staged.log_bytes.saturating_sub(self.totals.log_bytes) + keys
+        let log_bytes = staged.log_bytes.saturating_sub(self.totals.log_bytes);
+        log_bytes + core::mem::take(&mut self.overlay_bytes)
     }
 
     /// Deletes some rows of a dropped view, or of an abandoned commit. Returns whether none are left.
@@ -496,11 +502,12 @@ fn set(buffer: &mut WriteBuffer<'_>, id: u64, key: &[u8], row: &[u8]) {
 /// The refusal for a change that does not fit the stored rows. It is logged, so it quotes none.
 fn mismatch(change: &ViewChange) -> Refusal {
     let fault = if change.before.is_empty() {
-        "adds a second row with the same key: replace the view by one whose key is unique"
+        "adds a second row with the same key: replace the view by one whose key is unique, or \
+         by one without a PRIMARY KEY"
     } else {
         "changes a row that the view does not have: replace the view, which builds it again"
     };
-    refusal(Reason::QueryFailed, format!("the event at position {} {fault}", change.position))
+    refusal(Reason::QueryFailed, format!("the write at position {} {fault}", change.position))
 }
 
 fn schedule_sweep(buffer: &mut WriteBuffer<'_>, id: u64) {

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use super::{
     query_row::QueryRow,
     roster::{self, Assignment, Needs},
+    sources::require_source,
     view_log,
     view_rows::{KeyBounds, ViewMeta, ViewPage},
 };
-use crate::core::{Requirement, Requires as _, Rights, View, rows::block::Block};
+use crate::core::{Requirement, Requires as _, View, catch_refusal, rows::block::Block};
 use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::ViewChange,
@@ -45,20 +46,22 @@ pub struct ViewState {
 
 /// Hides the texts that may quote the input of a query from a viewer that may not read all of it.
 pub(super) fn hide_quotes(
-    viewer: Option<&Rights>,
+    view: &View,
     query: &Assignment,
     all: &[Assignment],
     row: &mut QueryRow,
-) {
-    let Some(viewer) = viewer else { return };
-    let mut denial = None;
+) -> Result<(), StoreError> {
+    let Some(viewer) = view.viewer().filter(|rights| rights.is_restricted()) else { return Ok(()) };
+    let mut verdict = Ok(());
     Needs(query, all).requires(&mut |requirement| match requirement {
-        Requirement::Grant(wanted) if wanted.access == Access::Read && denial.is_none() => {
-            denial = viewer.require(&wanted).err();
+        _ if verdict.is_err() => {}
+        Requirement::Grant(wanted) if wanted.access == Access::Read => {
+            verdict = viewer.require(&wanted).map_err(Into::into);
         }
+        Requirement::Source(name) => verdict = require_source(view.reader().as_ref(), viewer, name),
         _ => {}
     });
-    let Some(denial) = denial else { return };
+    let Err(denial) = catch_refusal(verdict)? else { return Ok(()) };
     for text in [&mut row.reason, &mut row.progress.last_skipped] {
         if !text.is_empty() {
             *text = format!("hidden, because {}", denial.message);
@@ -69,6 +72,7 @@ pub(super) fn hide_quotes(
             "its namespace has reached a quota; it resumes once that is raised, or bytes are free"
                 .to_owned();
     }
+    Ok(())
 }
 
 impl View {
@@ -83,10 +87,10 @@ impl View {
         if viewer.is_some() && !row.reason.is_empty() {
             let all = roster::all(reader)?;
             if let Some(query) = all.iter().find(|query| query.id == id) {
-                hide_quotes(viewer, query, &all, &mut row);
+                hide_quotes(self, query, &all, &mut row)?;
             }
         }
-        let is_ready = view.is_whole && position >= row.created_after;
+        let is_ready = view.is_whole && row.progress.position >= row.created_after;
         if row.reason.is_empty() && (position < last || !is_ready) {
             row.reason = self.paused_input(id, &view, &row)?.unwrap_or_default();
         }
@@ -150,7 +154,7 @@ impl View {
         let Some(query) = all.iter().find(|query| query.id == id && is_visible(&query.name)) else {
             return Ok("it waits for a paused materialized view of its input".to_owned());
         };
-        hide_quotes(viewer, query, &all, &mut row);
+        hide_quotes(self, query, &all, &mut row)?;
         Ok(format!("it waits for the paused materialized view {:?}: {}", query.name, row.reason))
     }
 

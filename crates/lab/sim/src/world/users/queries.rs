@@ -13,7 +13,7 @@ use crate::{
     },
     world::actors::owners::{Analyst, Running},
 };
-use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, OwnerStep};
+use quorate_persistent_query::{Definitions, EntrySize, Owner, OwnerStep};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{AppendRequest, Event},
@@ -144,9 +144,9 @@ impl World {
 
     fn sell(&mut self, node: usize, rng: &mut Rng) {
         let now = self.now.as_nanos() / 1_000_000;
-        let events = (0..=rng.below(3)).map(|_| {
+        let events = (0..=rng.below(3)).rev().map(|left| {
             let v = (rng.below(60) > 0).then(|| 1 + rng.below(1_000));
-            let sale = Sale { k: rng.below(12), v, ts: now + rng.below(3_000) };
+            let sale = Sale { k: rng.below(12), v, ts: now + rng.below(3_000), more: left > 0 };
             let data = serde_json::to_vec(&sale).ok().map(Into::into);
             Event { r#type: "Sold".to_owned(), data, ..Event::default() }
         });
@@ -204,7 +204,6 @@ impl World {
 
 /// Runs an owner until it proposes something or has no more input.
 fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) -> Option<Op> {
-    let end = view.head().expect(READABLE).position.value();
     let mut caught_up = false;
     loop {
         match owner.step(now, view).expect(READABLE) {
@@ -212,12 +211,7 @@ fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) ->
             OwnerStep::Propose(op) => return Some(op),
             OwnerStep::Read { after, .. } if !caught_up => {
                 let bytes = 1 + rng.below(1_000) as usize;
-                let page = view.merged_page(&[SALES], &[], after, bytes);
-                let page = page.expect(READABLE).expect("it is one stream");
-                let events = page.events.into();
-                let more = page.more;
-                let position = if more { page.through } else { end };
-                let batch = Batch { events, position, caught_up: !more, more, ..Batch::default() };
+                let batch = owner.events().read(view, after, bytes).expect(READABLE);
                 let batch = owner.views().read(view, after, batch, bytes).expect(READABLE);
                 caught_up = !batch.more;
                 owner.deliver(batch);

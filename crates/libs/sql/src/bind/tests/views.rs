@@ -13,7 +13,7 @@ fn catalog() -> Catalog {
     let columns = [("n", "BIGINT"), ("s", "STRING"), ("k", "INT"), ("d", "DECIMAL(5, 1)")];
     let columns = columns.map(|(name, ty)| (name.to_owned(), ty.to_owned())).to_vec();
     let key = ["k", "s", "d"].map(String::from).to_vec();
-    catalog.insert_view("m", StoredView { id: 7, columns, key });
+    catalog.insert_view("m", StoredView { id: 7, columns, key: Some(key) });
     for view in [
         "sums AS SELECT k, SUM(v) s FROM e GROUP BY k",
         "plain AS SELECT k AS c, s, n + 1 AS n FROM m",
@@ -138,12 +138,12 @@ fn the_statements_of_queries_also_apply_to_materialized_views() {
 #[test]
 fn a_view_that_cannot_be_kept_is_refused_with_what_to_write() {
     for (rest, advice) in [
-        ("v AS SELECT k FROM e", "give the source WITH ('format' = 'upsert')"),
-        ("v AS SELECT SUM(v) t FROM e GROUP BY k", "select all columns of GROUP BY"),
-        ("v AS SELECT x.v FROM e x JOIN e y ON x.k = y.k", "or declare them"),
         ("v AS SELECT * FROM sums ORDER BY s", "write ORDER BY in the SELECT that reads it"),
         ("v AS SELECT * FROM sums EMIT CHANGES", "leave EMIT CHANGES out"),
-        ("v AS SELECT DISTINCT MAP[k, v] x FROM e", "select JSON_STRING(x) instead"),
+        (
+            "v (PRIMARY KEY (x)) AS SELECT DISTINCT MAP[k, v] x FROM e",
+            "select JSON_STRING(x) instead",
+        ),
         ("v (PRIMARY KEY (kk)) AS SELECT k FROM e", "unknown column `kk`"),
         ("v (PRIMARY KEY (k, k)) AS SELECT k FROM e", "names `k` twice"),
         ("m AS SELECT * FROM plain", "`m` would read itself"),
@@ -155,14 +155,12 @@ fn a_view_that_cannot_be_kept_is_refused_with_what_to_write() {
 }
 
 #[test]
-fn the_keys_that_the_refusal_advises_for_grouping_sets_and_full_joins_are_unique() {
+fn the_keys_that_the_reference_advises_for_grouping_sets_and_full_joins_are_unique() {
     let side = "(SELECT * FROM sums WHERE k IS NOT NULL)";
     let full =
         format!("SELECT x.k a, y.k b, x.s FROM {side} x FULL JOIN {side} y ON x.k = y.k + 1");
     let rollup = "SELECT k a, GROUPING(k) b, COUNT(*) FROM e GROUP BY ROLLUP (k)";
     for (select, count) in [(full.as_str(), 3), (rollup, 4)] {
-        let refusal = catalog().query(&format!("CREATE MATERIALIZED VIEW v AS {select}"));
-        assert!(refusal.unwrap_err().message.contains("GROUPING(key, ...)"), "{select}");
         let sql = format!("CREATE MATERIALIZED VIEW v (PRIMARY KEY (a, b)) AS {select}");
         let mut engine = Engine::new(&catalog().query(&sql).unwrap(), Limits::default());
         let mut counts = std::collections::BTreeMap::new();
@@ -217,7 +215,7 @@ fn values_of_every_type_are_read_back_from_a_view() {
         engine.finish().unwrap();
         let row = rows(&mut engine).pop().unwrap();
         let columns = query.columns().iter().map(|of| (of.name.clone(), of.ty.to_sql())).collect();
-        catalog.insert_view("v", StoredView { id: 1, columns, key: Vec::new() });
+        catalog.insert_view("v", StoredView { id: 1, columns, key: Some(Vec::new()) });
         let reader = catalog.query("SELECT * FROM v").unwrap();
         assert_eq!(reader.columns(), query.columns());
         let mut engine = Engine::new(&reader, Limits::default());
@@ -299,7 +297,8 @@ fn parameters_and_the_values_of_a_get_give_the_stored_key() {
     assert_eq!(query.views()[0].ranges, [(prefix.clone(), Some([&prefix[..], &[255]].concat()))]);
     assert!(query.explain().ends_with("View m key=[k, s, d] lookup ranges=1"));
     let columns = [("s", "STRING"), ("k", "INT")].map(|(name, ty)| (name.into(), ty.into()));
-    let view = StoredView { id: 7, columns: columns.to_vec(), key: vec!["k".into(), "s".into()] };
+    let view =
+        StoredView { id: 7, columns: columns.to_vec(), key: Some(vec!["k".into(), "s".into()]) };
     assert_eq!(view.key_prefix(&values), Ok(prefix));
     assert!(
         view.key_prefix(&values[1..]).unwrap_err().to_string().starts_with("the key's column `k`")

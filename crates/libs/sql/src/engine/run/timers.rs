@@ -30,7 +30,9 @@ impl Engine {
             let fired = stage.fire(&mut self.out);
             fired.and_then(|()| self.forward(index, 0)).map_err(|stop| self.error(stop))?;
         }
-        self.propagate(false).map(|()| true).map_err(|stop| self.error(stop))
+        self.propagate(false).map_err(|stop| self.error(stop))?;
+        self.publish()?;
+        Ok(true)
     }
 
     /// The latest log time that the engine has reached, in milliseconds since 1970.
@@ -64,7 +66,7 @@ impl Engine {
         }
     }
 
-    /// Whether [`Engine::slide`] has given only some changes of an instant.
+    /// Whether [`Engine::slide`] is within an instant. Its changes are published at its end.
     pub fn is_sliding(&self) -> bool {
         self.due(self.saved.log_time).is_some()
     }

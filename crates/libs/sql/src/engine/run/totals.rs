@@ -4,7 +4,8 @@
 
 use quorate_dataflow::Change;
 
-use super::{Engine, project};
+use super::{Engine, Mode, project};
+use crate::engine::failures::OnFailure;
 use crate::engine::graph::Work;
 use crate::engine::stage::Stop;
 use crate::value::Row;
@@ -15,10 +16,13 @@ impl Engine {
             let index = self.stages[number];
             let Work::Stage(stage) = &self.saved.nodes[index].work else { continue };
             let Some(row) = stage.missing_row() else { continue };
-            // Otherwise `100 * errors / COUNT(*)` would fail before the first event.
-            match self.evaluate_above(index, &row) {
-                Err(Stop::Evaluation(_)) => continue,
-                other => other?,
+            // Otherwise `100 * errors / COUNT(*)` would stop a query before its first event.
+            if self.mode != Mode::Materialized {
+                self.out.on_failure = OnFailure::Stop;
+                match self.evaluate_above(index, &row) {
+                    Err(Stop::Evaluation(_)) => continue,
+                    other => other?,
+                }
             }
             if let Work::Stage(stage) = &mut self.saved.nodes[index].work {
                 stage.mark_row_emitted();

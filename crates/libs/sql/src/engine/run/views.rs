@@ -36,6 +36,7 @@ impl Engine {
         });
         let changes = Change::between(before?, after?);
         self.saved.position = position;
+        self.out.failures.position = position;
         // Resets the budget of work and starts the query if necessary, without passing any time.
         self.advance(Time::MIN)?;
         if self.saved.counts.events == 0 {
@@ -48,6 +49,7 @@ impl Engine {
         }
         self.settle().map_err(|stop| self.error(stop))?;
         self.saved.counts.events += 1;
-        self.measure().map_err(|stop| self.error(stop))
+        self.measure().map_err(|stop| self.error(stop))?;
+        self.publish()
     }
 }

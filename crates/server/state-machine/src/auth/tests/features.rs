@@ -431,7 +431,9 @@ impl Shop {
             let before = view.view_row(query_id, key.as_bytes()).unwrap().unwrap_or_default();
             let (key, after) = (key.to_owned().into(), "x".repeat(bytes).into());
             commit.changes = vec![with!(command::ViewChange { key, before, after })];
-            (commit.progress, commit.full) = (is_last.then(Progress::default), true);
+            commit.log = crate::testing::changelog(&commit.changes);
+            let progress = with!(Progress { position: row.created_after });
+            (commit.progress, commit.full) = (is_last.then_some(progress), true);
         }
         self.as_node(Op::CommitQuery(commit));
     }

@@ -30,7 +30,8 @@ use quorate_types::TransactionId;
 const UNRECORDED: &str = "Put OpenSession Acquire CancelAcquire Register Deregister Append \
     ExpireSessions CheckpointSessions AdvanceTime FoundCluster RegisterMember PutBatch \
     SetInstanceHealth ReportProbe CreateGroup Fetch Settle Extend RaiseStateFormat TestCommand \
-    Proclaim CreateDefinition PauseQuery ResumeQuery AssignQueries CommitQuery Join RetireMembers \
+    Proclaim CreateDefinition PauseQuery ResumeQuery AssignQueries CommitQuery CommitQueries \
+    Join RetireMembers \
     FinishBranches ReportScan JoinShards ReportShards InitProducer Produce SaveKafkaGroup \
     CommitOffsets ReportArchive";
 

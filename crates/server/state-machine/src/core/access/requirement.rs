@@ -76,6 +76,8 @@ pub enum Requirement<'a> {
     GroupInput(&'a str),
     /// `read` on the streams and views that this persistent query reads, and `write` on its outputs.
     QueryStreams(&'a str),
+    /// `read` on the stream with this name, or on each partition if it names a topic.
+    Source(&'a str),
     /// `write` on the service of this shard set.
     ShardService(&'a str),
     /// An access to the streams of a topic.

@@ -64,6 +64,9 @@ pub(crate) struct BlockHead {
     /// How far log time was ahead of the time of day, in milliseconds.
     #[prost(uint64, tag = "7")]
     pub(crate) time_offset_ms: u64,
+    /// How many events of its atomic write precede the block. Release 0.2 did not record that.
+    #[prost(uint64, tag = "8")]
+    pub(crate) write_offset: u64,
 }
 
 /// The offset, id and type of a record.
@@ -203,6 +206,12 @@ impl Block {
         self.head.position..=self.last_position
     }
 
+    /// The first position of the block's atomic write, which may span blocks and streams.
+    #[must_use]
+    pub fn write_position(&self) -> u64 {
+        self.head.position.saturating_sub(self.head.write_offset)
+    }
+
     /// The versions that the block was appended with.
     #[must_use]
     pub fn versions(&self) -> RangeInclusive<u64> {
@@ -287,6 +296,12 @@ impl StoredEvent {
     #[must_use]
     pub fn stream(&self) -> &str {
         &self.head.stream
+    }
+
+    /// As [`Block::write_position`].
+    #[must_use]
+    pub fn write_position(&self) -> u64 {
+        self.head.position.saturating_sub(self.head.write_offset)
     }
 
     /// The event's type.

@@ -191,7 +191,7 @@ impl<'a> WriteBuffer<'a> {
             now: head.time,
             index: head.index,
             term: head.term,
-            unit: Unit::default(),
+            unit: Unit { position: head.position, ..Unit::default() },
             head,
             counters,
             applied: Applied::default(),
@@ -292,6 +292,11 @@ impl<'a> WriteBuffer<'a> {
     pub(crate) fn share_owner(&self) -> &str {
         let home = self.rights.as_ref().and_then(|rights| rights.home());
         home.map_or("", |home| &home.name)
+    }
+
+    /// How many events the unit of work has appended.
+    pub(crate) fn events_of_unit(&self) -> u64 {
+        self.head.position.value() - self.unit.position.value()
     }
 
     /// The changes of the keyspace that the entry has made.

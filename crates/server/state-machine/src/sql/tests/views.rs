@@ -69,7 +69,8 @@ fn owned(h: &Harness, id: u64) -> (u64, QueryRow) {
 
 fn part(h: &Harness, query_id: u64, changes: &[ViewChange]) -> CommitQuery {
     let (epoch, QueryRow { sequence, .. }) = owned(h, query_id);
-    CommitQuery { query_id, epoch, sequence, changes: changes.to_vec(), ..Default::default() }
+    let log = crate::testing::changelog(changes);
+    CommitQuery { query_id, epoch, sequence, changes: changes.to_vec(), log, ..Default::default() }
 }
 
 /// The last part of a commit that includes all events.
@@ -448,10 +449,11 @@ fn no_drop_or_replacement_breaks_a_reader_and_no_view_reads_itself() {
     in_use(&mut h, remove(ObjectKind::View, "source"));
     assert!(h.refused(remove(ObjectKind::View, "source")).message.contains("OR REPLACE"));
     in_use(&mut h, materialized("reader", "", &uses).into());
-    for number in 2..100 {
+    for number in 1..100 {
         change(&mut h, materialized(&number.to_string(), "in", &[]).into());
     }
     assert_eq!(h.refused(materialized("more", "in", &[]).into()).reason(), Reason::CatalogFull);
+    replace(&mut h, replacement("1", "corrected", &[]));
 }
 
 #[test]
@@ -490,4 +492,17 @@ fn an_erasure_waits_for_the_checkpoints_of_a_dropped_query() {
         h.view().erasure(1).unwrap().state() != ErasureState::Removing
     });
     assert_eq!((is_removed, stored(&h, Table::QueryState)), (true, 0));
+}
+
+#[test]
+fn a_refused_commit_pauses_only_its_own_view_in_a_shared_entry() {
+    let mut h = cluster(10);
+    let ids = ["a", "b", "c", "d"].map(|name| create(&mut h, name, "in", &[]));
+    let second = [set("y", "", "2"), set("x", "", "2"), set("y", "", ""), set("y", "", "2")];
+    let commits =
+        ids.iter().zip(second).map(|(id, second)| last(&h, *id, &[set("x", "", "1"), second]));
+    let shared = quorate_proto::command::v1::CommitQueries { commits: commits.collect() };
+    assert_eq!(h.outcome(shared.into()), Done {}.into());
+    let shown = ids.map(|id| (rows(&h, id).len(), state(&h, id).paused.is_some()));
+    assert_eq!(shown, [(2, false), (0, true), (0, true), (2, false)]);
 }

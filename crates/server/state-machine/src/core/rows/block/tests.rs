@@ -159,7 +159,7 @@ proptest! {
             let bytes = h.view().describe_stream(&request).unwrap().stream.unwrap().bytes;
             prop_assert_eq!(bytes, own().map(|event| event.encoded_len() as u64).sum::<u64>());
             let after = rng.below(position + 1);
-            let merged = h.view().merged_page(&[&stream], &[], after, usize::MAX).unwrap().unwrap();
+            let merged = h.view().merged_page(&[&stream], &[], after, usize::MAX).unwrap().unwrap().decode().unwrap();
             prop_assert!(merged.events.iter().eq(own().filter(|event| event.position > after)));
             (0..4).for_each(|_| check_reads(&h, rng, &model));
         }

@@ -1,9 +1,11 @@
 //! Runs this node's share of the persistent queries (decision 22).
 //!
 //! The decisions are those of `quorate_persistent_query::Owner`; this file gives each owner its
-//! threads, its input and its proposals. The node has one commit in flight, and waits after it, so that
-//! the writes of clients come first; tenants take turns. A query that lacks memory is paused, and its
+//! threads, its input and its proposals. `commits.rs` proposes their
+//! commands. A query that lacks memory is paused, and its
 //! next owner resumes it when it has reserved that memory.
+
+mod commits;
 
 use std::{
     collections::BTreeMap,
@@ -17,15 +19,16 @@ use std::{
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::commits::{ATTEMPT_TIMEOUT, Proposer};
 use quorate_api::{
     Api,
     sql::{Input, Lease, Pool},
 };
 use quorate_metrics::QueryKind;
-use quorate_net::{Budget, Resource, Tenant};
+use quorate_net::{Tenant, signature};
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
 use quorate_proto::command::v1::{
-    AssignQueries, CommitQuery, Reason, Refusal, ResumeQuery, command::Op, outcome,
+    AssignQueries, Reason, Refusal, ResumeQuery, command::Op, outcome,
 };
 use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
 use quorate_runtime::boxed;
@@ -36,22 +39,6 @@ use quorate_types::{Position, SessionId, lock};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between two renewals of the session.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// The time limit of a proposal.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay after a proposal has failed, as without a leader or with a full disk.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest delay after a commit.
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(250);
-/// The delay after a commit is as long as the commit took. After a large commit in a busy log, it is
-/// this many times as long.
-const BUSY_DELAY_FACTOR: u32 = 9;
-/// The size from which a commit is large, in bytes.
-const LARGE_BYTES: usize = 16 << 10;
-/// The log is busy if it grows by more entries than this during a commit and the delay before it.
-const BUSY_ENTRIES: u64 = 8;
-/// If the log grows by no more entries than this during the small commit of a view, the next commit
-/// follows at once.
-const IDLE_ENTRIES: u64 = 2;
 /// How often a paused query asks for its memory, and the first delay before it does.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest delay before a paused query asks for its memory. The delay doubles with each pause.
@@ -67,10 +54,7 @@ pub(crate) struct PersistentQueries {
     api: Arc<Api>,
     /// The session with which this process has offered itself; 0 if it has not.
     session: AtomicU64,
-    /// Held while a commit is in flight.
-    turn: Arc<Budget>,
-    /// When the next commit may start.
-    next_commit: Mutex<Instant>,
+    proposer: Proposer,
     /// The last delay of each query that has recently waited for memory, and when it began.
     memory_delays: Mutex<BTreeMap<u64, (Duration, Instant)>>,
 }
@@ -78,12 +62,11 @@ pub(crate) struct PersistentQueries {
 impl PersistentQueries {
     pub(crate) fn new(node: Handle, pool: Pool, api: Arc<Api>) -> Arc<Self> {
         Arc::new(Self {
+            proposer: Proposer::new(node.clone()),
             node,
             pool,
             api,
             session: AtomicU64::new(0),
-            turn: Budget::new(Resource::Work, 1),
-            next_commit: Mutex::new(Instant::now()),
             memory_delays: Mutex::default(),
         })
     }
@@ -132,7 +115,12 @@ impl PersistentQueries {
         let node_id = self.node.directory().node_id.value();
         let session_id = self.session().value();
         if session_id > 0 {
-            let op = Op::AssignQueries(AssignQueries { node_id, session_id, leaves: true });
+            let op = Op::AssignQueries(AssignQueries {
+                node_id,
+                session_id,
+                leaves: true,
+                ..Default::default()
+            });
             let _or_expires = self.node.propose(op, Some(Instant::now() + limit)).await;
         }
     }
@@ -144,6 +132,7 @@ impl PersistentQueries {
     async fn offer(&self, assign: AssignQueries) -> Result<(), Refusal> {
         // A node that is behind must not take queries that it cannot run yet.
         self.node.read_barrier(Some(Instant::now() + OFFER_TTL / 2)).await?;
+        let assign = AssignQueries { token_key: signature::new_key().to_vec().into(), ..assign };
         let offered =
             self.node.propose(Op::AssignQueries(assign), Some(Instant::now() + ATTEMPT_TIMEOUT));
         if let Some(outcome::Result::OpenSession(opened)) = offered.await?.result {
@@ -183,7 +172,7 @@ impl PersistentQueries {
         let reason = format!("node {}: {}; {next}", self.node.directory().node_id, refusal.message);
         let pause = Owner::pause(&query, &reason, needed.unwrap_or(0) as u64);
         // Repeat until the pause is applied or refused. `propose` delays each attempt.
-        while matches!(self.propose(tenant, pause.clone()).await, Ok(false)) {}
+        while matches!(self.proposer.propose(tenant, pause.clone()).await, Ok(false)) {}
     }
 
     /// Waits until the lease has the memory that a query lacked, and resumes the query. Returns how much
@@ -205,7 +194,7 @@ impl PersistentQueries {
         let query_id = if query.is_view() { query.id } else { 0 };
         let resume =
             Op::ResumeQuery(ResumeQuery { name, epoch, query_id, ..ResumeQuery::default() });
-        while !self.propose(tenant, resume.clone()).await? {}
+        while !self.proposer.propose(tenant, resume.clone()).await? {}
         tracing::info!(query = query.name, epoch, "resuming a query that waited for memory");
         Ok(reserved)
     }
@@ -270,7 +259,7 @@ impl PersistentQueries {
                 OwnerStep::Stop => return Ok(()),
                 OwnerStep::Propose(op) => {
                     unless_damaged(self.api.pace(&[&query.name, &query.streams.output]).await)?;
-                    self.propose(tenant, op).await?;
+                    self.proposer.propose(tenant, op).await?;
                 }
                 OwnerStep::Read { after, until, from_feed } => {
                     // The owner has processed all events, so it holds what it needs.
@@ -281,9 +270,8 @@ impl PersistentQueries {
                     // Discard an input that no longer matches the owner.
                     input.take_if(|input: &mut Input| input.position() != after || is_loaded_again);
                     let input = input.get_or_insert_with(|| {
-                        let of = owner.selections();
                         let timed = owner.follows_log_time();
-                        Input::new(self.node.clone(), &self.pool, of, after, timed)
+                        Input::new(self.node.clone(), &self.pool, owner.events(), after, timed)
                             .of(query.id, from_feed && !self.has_deletion_since(after))
                             .sleeping(query.is_view())
                     });
@@ -327,50 +315,6 @@ impl PersistentQueries {
             (owner, step.map_err(to_refusal))
         };
         lease.run(job).await
-    }
-
-    /// Proposes a command once no other commit is in flight. Returns whether it is known to be
-    /// applied, and fails if the state machine refuses it.
-    async fn propose(&self, tenant: Tenant, op: Op) -> Result<bool, Refusal> {
-        let _turn = self.turn.acquire(tenant).await;
-        let start = *lock(&self.next_commit);
-        let is_commit = matches!(op, Op::CommitQuery(_));
-        let index = || self.node.feed().head().index.value();
-        let before = index();
-        sleep_until(start).await;
-        let began = Instant::now();
-        let bytes = op.encoded_len();
-        let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
-        // A command without progress is a part of a larger commit, or appends its output.
-        let is_part = matches!(&op, Op::CommitQuery(commit) if commit.progress.is_none());
-        let is_view = matches!(&op, Op::CommitQuery(CommitQuery { progress: Some(of), .. }) if of.log_time.is_some());
-        let outcome = self.node.propose(op, Some(began + ATTEMPT_TIMEOUT)).await;
-        let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
-        let hurries = is_view && bytes < LARGE_BYTES && index() <= before + IDLE_ENTRIES;
-        let factor = if yields {
-            BUSY_DELAY_FACTOR
-        } else if hurries {
-            0
-        } else {
-            1
-        };
-        let delay = began.elapsed() * factor;
-        let delay = if outcome.is_ok() { delay.min(COMMIT_DELAY_MAX) } else { RETRY_INTERVAL };
-        *lock(&self.next_commit) = Instant::now() + delay;
-        match (outcome.map(|outcome| outcome.result), pause) {
-            (Ok(Some(outcome::Result::Refusal(refusal))), _) => return Err(refusal),
-            (Ok(Some(outcome::Result::CatalogChanged(done))), Some(of)) if done.changed => {
-                tracing::warn!(query = of.name, reason = of.reason, "query paused")
-            }
-            (Ok(_), _) if is_commit => self.node.metrics().record_sql_commit(bytes),
-            (Ok(_), _) => {}
-            (Err(refusal), _) => {
-                tracing::debug!(error = refusal.message, "a query cannot commit yet");
-                self.node.metrics().record_sql_commit_failure();
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 }
 
