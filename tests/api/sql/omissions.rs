@@ -118,6 +118,10 @@ async fn a_replacement_loses_totals_only_if_its_statement_accepts_that() {
         .await
         .unwrap();
     run(&client, &[SUMS]).await;
+    let total = "CREATE OR REPLACE MATERIALIZED VIEW total AS SELECT SUM(n) AS n FROM";
+    run(&client, &[&format!("{total} sums"), &format!("{total} sums WHERE n > 0")]).await;
+    select(&client, &format!("{total} t")).await.unwrap_err();
+    run(&client, &["DROP MATERIALIZED VIEW total"]).await;
     let wider = SUMS.replace(" FROM", ", COUNT(*) AS c FROM");
     let error = select(&client, &wider).await.unwrap_err();
     assert!(error.message().contains("('on-trimmed' = 'skip')"), "{error}");

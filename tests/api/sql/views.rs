@@ -503,7 +503,7 @@ async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_ga
     set_quota(1 << 30).await;
     noted(&client, "on-trimmed").await;
     let error = refused(&client, &CREATE.replace("CREATE", "CREATE OR REPLACE")).await;
-    assert!(error.message().contains("would lack their totals"), "{error}");
+    assert!(error.message().contains("may lack their totals"), "{error}");
 }
 
 #[tokio::test]

@@ -1070,6 +1070,10 @@ pub struct ViewChunk {
     /// The number of compressed changes.
     #[prost(uint32, tag = "3")]
     pub compressed_count: u32,
+    /// Set when it is stored: the position that the view included by then. A change by time may name an
+    /// earlier one, which readers have passed, and counts at this one.
+    #[prost(uint64, tag = "4")]
+    pub position_min: u64,
 }
 impl ::prost::Name for ViewChunk {
     const NAME: &'static str = "ViewChunk";

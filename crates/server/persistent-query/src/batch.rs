@@ -149,8 +149,10 @@ pub struct ViewReader {
     cursors: Vec<ViewCursor>,
     /// The position from which the result is no longer partial, once it is known.
     whole_from: Option<u64>,
-    /// [`summary`] at the last read.
-    seen: Summary,
+    /// [`summary`] at the last read; `None` if that had to wait.
+    seen: Option<Summary>,
+    /// Whether the last batch ended within a step.
+    is_split: bool,
 }
 
 /// The state of all views, reduced to what shows that there is news.
@@ -168,7 +170,7 @@ fn summary(states: &[ViewState]) -> Summary {
 
 /// The position that all views include; `None` until they are ready.
 fn limit(states: &[ViewState]) -> Option<u64> {
-    states.iter().map(|state| state.is_ready.then_some(state.position)).min().flatten()
+    states.iter().map(|state| state.is_ready.then_some(state.settled)).min().flatten()
 }
 
 impl ViewReader {
@@ -220,7 +222,8 @@ impl ViewReader {
             .any(|(state, cursor)| cursor.next_change < state.next_change);
         let waits = has_events || self.is_partial() || has_unread;
         Ok(limit(&states).is_some_and(|limit| {
-            self.is_copying() || summary(&states) != self.seen || (waits && limit > position)
+            let has_changed = Some(summary(&states)) != self.seen;
+            self.is_copying() || (has_changed && limit >= position) || (waits && limit > position)
         }))
     }
 
@@ -247,8 +250,14 @@ impl ViewReader {
             Err(gap) => return Ok(Batch { gap: Some(gap), ..nothing }),
         };
         let Some(limit) = limit(&states) else { return Ok(nothing) };
+        if limit < after && !self.is_copying() {
+            // Time has changed one view, and another that reads it has yet to follow.
+            let views = Self { seen: None, ..self.clone() };
+            return Ok(Batch { views, split: self.is_split.then_some(after), ..nothing });
+        }
         let head = view.head()?.position.value();
-        let mut next = Self { seen: summary(&states), ..self.clone() };
+        let seen = summary(&states);
+        let mut next = Self { seen: Some(seen), ..self.clone() };
         if !self.is_copying() && self.whole_from.is_some_and(|from| from <= after) {
             next.cursors.iter_mut().for_each(|cursor| cursor.backfill_from = None);
         }
@@ -306,7 +315,8 @@ impl ViewReader {
         batch.more |= self.is_copying() || becomes_whole;
         batch.log_time =
             if unread_from.is_none() { waiting.or(batch.log_time).min(held_at) } else { None };
-        batch.caught_up = is_whole && !batch.more && !next.seen.is_any_paused;
+        batch.caught_up = is_whole && !batch.more && !seen.is_any_paused;
+        next.is_split = batch.split.is_some();
         Ok(Batch { position: through, views: next, ..batch })
     }
 

@@ -93,6 +93,11 @@ impl Owner {
         let Some(row) = view.owned_query(self.of.id, self.of.epoch)? else {
             return Ok(OwnerStep::Stop);
         };
+        if self.proposed.is_some() {
+            // The interval counts from the end of a commit. Otherwise a long wait for the log would make
+            // the next commit small, and so add to the wait.
+            self.committed_at = Some(now);
+        }
         if let Some(part) = self.next_part(&row) {
             return Ok(OwnerStep::Propose(Op::CommitQuery(part)));
         }
@@ -129,7 +134,6 @@ impl Owner {
         let until = interval.map(|interval| self.committed_at.map_or(now, |at| at.after(interval)));
         if until.is_some_and(|due| due <= now) {
             self.committing = Some(run.checkpoint(&row, self.size));
-            self.committed_at = Some(now);
         } else if run.batch.is_none() {
             let after = run.open.unwrap_or(run.position);
             return Ok(OwnerStep::Read { after, until, from_feed: after >= row.created_after });

@@ -1,7 +1,7 @@
 //! The engine of a persistent query, with its position and its output since the last commit.
 //!
 //! It commits only between two steps. A query that writes a stream takes the first copy of its views as one
-//! step, because their rows never existed in part.
+//! step, because their rows never existed in part. So does a view whose declared key is checked.
 
 use crate::{
     batch::{Batch, Item, ViewReader, ViewUpdate},
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     last_event: u64,
     /// Whether it is a materialized view that has no readers yet.
     is_filling: bool,
-    /// Whether it writes a stream, and withholds its results until it has copied its views.
+    /// Whether it withholds its results until it has copied its views.
     is_copying: bool,
     partitions: Option<Partitions>,
     /// As [`QueryRow::omissions`] and [`QueryRow::recovered_at`].
@@ -99,7 +99,7 @@ impl Run {
             last_event: 0,
             step: 0,
             is_filling,
-            is_copying: !of.is_view()
+            is_copying: (!of.is_view() || query.key_is_declared())
                 && views.is_partial()
                 && query.is_updating()
                 && !query.is_stateless(),
@@ -247,6 +247,12 @@ impl Run {
             }
             if round == ITEMS_PER_CALL {
                 break;
+            }
+            if self.open.is_none()
+                && let Some(next) = next
+            {
+                // What time changes now comes after all earlier writes.
+                self.position = self.position.max(next.saturating_sub(1).min(last));
             }
             if self.open.is_none() && self.pass_time(&batch, until)? {
                 if self.is_full(size) {

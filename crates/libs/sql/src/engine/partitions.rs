@@ -3,9 +3,10 @@
 //! Producers keep the order of time only within a partition. A partition counts from the first event
 //! after its creation, so the watermark does not depend on when the query learns of it.
 
-use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use quorate_dataflow::{State, Time};
+use quorate_dataflow::{State, Time, Weigh};
+use serde::{Deserialize, Serialize};
 
 use crate::decode::Event;
 use crate::source::Partition;
@@ -13,10 +14,25 @@ use crate::source::Partition;
 /// The name under which all streams that are no partitions share one watermark.
 const OTHER_STREAMS: &str = "";
 
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Mark {
+    watermark: Time,
+    /// The log time of its last event.
+    quiet_since: Time,
+    /// Distinguishes it from an earlier partition with its name.
+    created_after: u64,
+}
+
+impl Weigh for Mark {
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
 #[derive(Default)]
 pub(super) struct PartitionWatermarks {
-    /// By stream: its watermark, and the log time of its last event.
-    pub(super) marks: State<Arc<str>, (Time, Time)>,
+    /// By stream.
+    pub(super) marks: State<Arc<str>, Mark>,
     /// The partitions that do not count yet, the oldest last.
     upcoming: Vec<Partition>,
 }
@@ -24,10 +40,13 @@ pub(super) struct PartitionWatermarks {
 impl PartitionWatermarks {
     /// Sets the partitions that exist. One that was deleted no longer counts.
     pub(super) fn set(&mut self, mut partitions: Vec<Partition>) {
-        let existing = BTreeSet::from_iter(partitions.iter().map(|partition| &*partition.stream));
-        let known = self.marks.range(..).map(|(stream, _)| Arc::clone(stream));
-        for stream in Vec::from_iter(known) {
-            if *stream != *OTHER_STREAMS && !existing.contains(&*stream) {
+        let existing = BTreeMap::from_iter(
+            partitions.iter().map(|partition| (&*partition.stream, partition.created_after)),
+        );
+        let known =
+            self.marks.range(..).map(|(stream, mark)| (Arc::clone(stream), mark.created_after));
+        for (stream, created_after) in Vec::from_iter(known) {
+            if *stream != *OTHER_STREAMS && existing.get(&*stream) != Some(&created_after) {
                 self.marks.remove(&stream);
             }
         }
@@ -38,23 +57,26 @@ impl PartitionWatermarks {
 
     /// Records the watermark that an event gives.
     pub(super) fn observe(&mut self, event: &Event<'_>, watermark: Time, log_time: Time) {
+        let unused = Mark { watermark: Time::MIN, quiet_since: log_time, created_after: 0 };
         while let Some(new) = self.upcoming.pop_if(|next| next.created_after < event.position) {
-            self.marks.insert(new.stream.into(), (Time::MIN, log_time));
+            self.marks
+                .insert(new.stream.into(), Mark { created_after: new.created_after, ..unused });
         }
         if self.marks.is_empty() {
             return;
         }
         let stream = Arc::from(if event.topic.is_some() { event.stream } else { OTHER_STREAMS });
-        let before = self.marks.get(&stream).map_or(Time::MIN, |(before, _)| *before);
-        self.marks.insert(stream, (watermark.max(before), log_time));
+        let before = self.marks.get(&stream).copied().unwrap_or(unused);
+        let watermark = watermark.max(before.watermark);
+        self.marks.insert(stream, Mark { watermark, quiet_since: log_time, ..before });
     }
 
     /// The least watermark of the partitions that are not idle, with its stream.
     pub(super) fn least(&self, log_time: Time, idle_timeout: Option<i64>) -> Option<(Time, &str)> {
-        let active = self.marks.range(..).filter(|(_, (_, quiet_since))| {
-            idle_timeout.is_none_or(|timeout| log_time.saturating_sub(*quiet_since) < timeout)
+        let active = self.marks.range(..).filter(|(_, mark)| {
+            idle_timeout.is_none_or(|timeout| log_time.saturating_sub(mark.quiet_since) < timeout)
         });
-        let marks = active.map(|(stream, (watermark, _))| (*watermark, &**stream));
+        let marks = active.map(|(stream, mark)| (mark.watermark, &**stream));
         marks.min_by_key(|(watermark, _)| *watermark)
     }
 }

@@ -6,6 +6,7 @@
 use super::join::timed;
 use super::roles::UNLIMITED;
 use super::scalar::all_of;
+use super::slide::often_fails;
 use crate::expr::Expr;
 use crate::plan::{JoinKind, OverCall, Plan, SortKey, Step, Timing, Window};
 
@@ -88,6 +89,7 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
         }
         Step::Windows { window: Window::Session { .. }, .. }
         | Step::WindowAggregate { window: Window::Session { .. }, .. } => Vec::new(),
+        Step::Slide(..) if conditions.iter().any(often_fails) => Vec::new(),
         Step::LogTime
         | Step::LocalTime { .. }
         | Step::Stamp(_)

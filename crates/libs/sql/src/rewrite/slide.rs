@@ -1,7 +1,18 @@
 //! Places comparisons with the current time: below regular joins, so that their state expires too.
+//! They also precede conditions that often fail, so that a failure expires with its row.
 
 use crate::expr::Expr;
 use crate::plan::{Edge, Plan, Step, Timing};
+use crate::value::Type;
+
+/// Whether an expression divides by a column, or converts text.
+pub(super) fn often_fails(expr: &Expr) -> bool {
+    expr.parts().any(|part| match part.as_call() {
+        Some(("/" | "%" | "MOD", [_, divisor])) => divisor.reads().next().is_some(),
+        Some(("CAST", [value])) => value.ty == Type::String,
+        _ => false,
+    })
+}
 
 impl Plan {
     /// Whether it has a filter on the current time.
@@ -23,7 +34,7 @@ impl Plan {
         Self::node(self.step, self.inputs)
     }
 
-    /// The input through which `time` reaches one side of a regular join, and its form there.
+    /// The input through which `time` reaches one side of a regular join or such a condition, and its form there.
     fn towards_join(&self, time: &Expr) -> Option<(usize, Expr)> {
         let mut time = time.clone();
         match &self.step {
@@ -39,6 +50,7 @@ impl Plan {
             Step::Project(exprs) if time.reads().all(|n| exprs[n].weight() == 1) => {
                 time.inline(exprs);
             }
+            Step::Filter(condition) if often_fails(condition) => return Some((0, time)),
             Step::Filter(_) => {}
             _ => return None,
         }

@@ -95,7 +95,7 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
         let finding = Finding::new(ProblemCode::QueryPaused, name, (Kind::Sql, name), summary);
         let mut named = Vec::new();
         for input in &streams.inputs {
-            named.extend(view.source_streams(input)?);
+            named.extend(view.quoted_streams(input)?);
         }
         let exact = named.iter().map(Names::exact);
         let inputs = exact.chain(streams.input_prefixes.iter().map(Names::prefix));

@@ -168,9 +168,7 @@ impl Interactive {
                 JobResult::Input => {
                     self.end_batch(queue, input, &mut reported).await?;
                     let batch = self.next_batch(node, queue, input, &mut reported.progress).await?;
-                    if batch.partitions != self.work().batch.partitions {
-                        self.monitor.authorize(&batch.partitions)?;
-                    }
+                    self.monitor.authorize(&batch)?;
                     self.work().accept(batch)?;
                 }
             }

@@ -80,7 +80,8 @@ pub(super) fn of_omissions(name: &str, omissions: &Omissions) -> Vec<(Subject, S
 /// The note on the partition that holds the watermark back.
 pub(super) fn of_partition(stream: &str) -> String {
     format!(
-        "the watermark waits for partition {stream:?}; if that can be quiet, give its source an 'idle-timeout'"
+        "the watermark waits for partition {stream:?}, until that has later records or its source's \
+         'idle-timeout', if any, has passed"
     )
 }
 

@@ -192,7 +192,10 @@ impl Planner<'_> {
     fn check_compaction(&self, op: &Op, statement: &Statement) -> Result<(), Refusal> {
         if let Op::CreateDefinition(create) = op
             && let Statement::CreateMaterialized { name, or_replace: true, query, .. } = statement
-            && self.definitions.get(name).is_some_and(|old| old.sql != self.request.sql.trim())
+            && let Some(old) = self.definitions.get(name)
+&& let Some(state) = self.view.view_state(old.id).map_err(to_refusal)?
+// The statement of a view that runs replaces nothing.
+&& (state.paused.is_some() || create.definition.iter().any(|new| new.sql != old.sql || new.temporaries != old.temporaries))
             && !create.options.unwrap_or_default().skip_trimmed()
             && let Some(stream) = self.streams.first_compacted(query).map_err(to_refusal)?
         {

@@ -119,13 +119,17 @@ pub(crate) fn replacement_hint(view: &View, sql: &str) -> Result<String, Refusal
     }))
 }
 
-/// Why a query is paused, or else for which partition its windows wait.
+/// Why a query is paused, or else what its result lacks beyond the listed counts.
 fn reason(query: &pb::QueryStatus) -> Value {
-    match &query.omissions {
-        Some(omissions) if query.reason.is_empty() && !omissions.slowest_partition.is_empty() => {
-            text(&notes::of_partition(&omissions.slowest_partition))
-        }
-        _ => text(&query.reason),
+    let omissions = query.omissions.clone().unwrap_or_default();
+    if !query.reason.is_empty() {
+        text(&query.reason)
+    } else if omissions.failed > 0 && query.view.is_none() {
+        text("a materialized view that it reads uses NULL for failed expressions")
+    } else if !omissions.slowest_partition.is_empty() {
+        text(&notes::of_partition(&omissions.slowest_partition))
+    } else {
+        text("")
     }
 }
 

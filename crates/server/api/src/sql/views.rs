@@ -19,7 +19,7 @@ use crate::{
     read::views::result_time_ms,
     sql::notes::{self, Subject},
 };
-use quorate_persistent_query::Partitions;
+use quorate_persistent_query::Batch;
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::{Reason, Refusal, ViewChange},
@@ -28,7 +28,7 @@ use quorate_proto::{
 };
 use quorate_replica::to_refusal;
 use quorate_sql::ViewInput;
-use quorate_state_machine::{VIEW_KEY_BYTES_MAX, View};
+use quorate_state_machine::{Rights, StoredEvent, VIEW_KEY_BYTES_MAX, View};
 
 /// The most rows that are read at once, and their approximate size in bytes.
 const PAGE_ROWS_MAX: usize = 1_000;
@@ -142,11 +142,12 @@ struct WatchedView {
 }
 
 /// Follows the inputs of a SELECT with its caller's rights. It reports once what the views lack, and
-/// authorizes new partitions.
+/// authorizes the streams of topics.
 #[derive(Debug)]
 pub(super) struct InputMonitor {
     auth: Arc<Authorizer>,
     principal: Principal,
+    rights: Option<Arc<Rights>>,
     views: Vec<WatchedView>,
     checked: Instant,
     /// The late and the skipped events of all views.
@@ -165,6 +166,7 @@ impl InputMonitor {
         Self {
             auth: Arc::clone(&api.auth),
             principal: call.principal.clone(),
+            rights: None,
             views: inputs.iter().map(watched).collect(),
             checked: Instant::now(),
             late: 0,
@@ -228,21 +230,25 @@ impl InputMonitor {
         progress.skipped += self.skipped;
     }
 
-    /// Checks the grants on partitions. The query's guard does so only when permissions change, but a
-    /// topic can grow without that.
-    pub(super) fn authorize(&self, partitions: &Partitions) -> Result<(), Refusal> {
-        let rights = self.auth.rights(&self.auth.node.view(), &self.principal, None)?;
-        match partitions.all().iter().find(|new| !rights.may_read(Kind::Stream, &new.stream)) {
-            None => Ok(()),
-            Some(new) => {
-                let message = format!(
-                    "topic {:?} has a new partition: user {:?} needs the grant `read stream` on {:?}",
-                    new.topic,
-                    rights.user(),
-                    new.stream
-                );
-                Err(refusal(Reason::PermissionDenied, message))
-            }
+    /// Checks the grants on the streams of a batch. The query's guard does so only when permissions change,
+    /// but a name also selects other streams when its topic is created, grows or is deleted.
+    pub(super) fn authorize(&mut self, batch: &Batch) -> Result<(), Refusal> {
+        let rights =
+            self.auth.rights(&self.auth.node.view(), &self.principal, self.rights.as_ref())?;
+        let rights = self.rights.insert(rights);
+        // The guard ends the query of an unknown caller, with the better reason.
+        if !rights.is_restricted() || !rights.is_known() {
+            return Ok(());
         }
+        let partitions = batch.partitions.all().iter().map(|partition| partition.stream.as_str());
+        let mut streams = partitions.chain(batch.events.iter().map(StoredEvent::stream));
+        let Some(stream) = streams.find(|stream| !rights.may_read(Kind::Stream, stream)) else {
+            return Ok(());
+        };
+        let user = rights.user();
+        let message = format!(
+            "user {user:?} lacks the grant read stream {stream:?}, which the query now needs"
+        );
+        Err(refusal(Reason::PermissionDenied, message).with("user", user))
     }
 }

@@ -322,7 +322,7 @@ fn replace_view(
         let all = load_all(buffer, Table::Definition)?;
         check_uses(buffer, &all, member)?;
         let breaks = |reader: &Definition| is_query(reader) || new.columns != old.columns;
-        versions::check_retained(buffer, old, member)?;
+        versions::check_retained(buffer, &roster, old, member)?;
         // `release` may pause queries in the stored roster.
         roster.save(buffer)?;
         release(buffer, &all, &new.name, breaks)?;

@@ -4,11 +4,11 @@
 
 use crate::{
     core::{
-        Error, Names, RequiredAccess, Rights, View,
-        rows::write_buffer::{decode, load},
+        Error, Fields, Names, RequiredAccess, Rights, View,
+        rows::write_buffer::{decode, load, text},
     },
-    event::stream::load_stream,
-    kafka::rows::{denial, streams_of, topic_key},
+    event::stream::{StreamRow, load_stream, stream_key},
+    kafka::rows::{PARTITIONS_MAX, denial, streams_of, topic_key},
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -56,6 +56,23 @@ impl View {
     /// The streams that the name in a source selects now.
     pub fn source_streams(&self, name: &str) -> Result<Vec<String>, StoreError> {
         streams(self.reader().as_ref(), name)
+    }
+
+    /// Those, and the deleted streams that may have been its partitions. The reason for a pause can quote
+    /// events of any of them.
+    pub fn quoted_streams(&self, name: &str) -> Result<Vec<String>, StoreError> {
+        let mut streams = self.source_streams(name)?;
+        let range = stream_key(&format!("{name}:")).prefix();
+        for row in
+            self.reader().scan(&range.start, range.end.as_deref()).take(PARTITIONS_MAX as usize)
+        {
+            let (key, row) = row?;
+            let stream = text(Fields::of_key(&key).rest())?;
+            if decode::<StreamRow>(row)?.deleted && split_partition(&stream).0 == name {
+                streams.push(stream);
+            }
+        }
+        Ok(streams)
     }
 
     /// The created topics of which a name, or a prefix, may select partitions.

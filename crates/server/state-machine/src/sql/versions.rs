@@ -3,6 +3,8 @@
 //! A replacement is a second query with the view's name and an id of its own. Its definition waits in a
 //! row of its own, so readers keep the old version until a commit of the new one swaps them.
 
+use std::collections::BTreeSet;
+
 use super::{
     inputs,
     query_row::{self, QueryRow, query_key},
@@ -47,19 +49,41 @@ pub(super) fn check_stays(
     }
 }
 
+/// These views, and all that they read, directly or not.
+fn lineage(roster: &Roster, mut pending: Vec<u64>) -> BTreeSet<u64> {
+    let mut found = BTreeSet::new();
+    while let Some(id) = pending.pop() {
+        if found.insert(id)
+            && let Some(view) = roster.queries.iter().find(|query| query.id == id)
+        {
+            pending.extend(&view.streams.input_views);
+        }
+    }
+    found
+}
+
 /// Refuses a new version of a view that could not read the events that the old one has counted.
 pub(super) fn check_retained(
     buffer: &WriteBuffer<'_>,
+    roster: &Roster,
     old: &Definition,
     new: &CreateDefinition,
 ) -> Result<(), Error> {
-    let trimmed = inputs::load_trimmed(buffer, old.id)?;
+    // A view that the new version still reads keeps its totals.
+    let kept = lineage(
+        roster,
+        new.streams.iter().flat_map(|streams| streams.input_views.clone()).collect(),
+    );
+    let mut trimmed = 0;
+    for id in lineage(roster, vec![old.id]).difference(&kept) {
+        trimmed = trimmed.max(inputs::load_trimmed(buffer, *id)?);
+    }
     if trimmed <= new.start_after || new.options.is_some_and(|options| options.skip_trimmed()) {
         return Ok(());
     }
     let message = format!(
         "input events of materialized view \"{}\" up to position {trimmed} were removed, so a new \
-         version would lack their totals: create a second view, or accept the loss by WITH \
+         version may lack their totals: create a second view, or accept the loss by WITH \
          ('on-trimmed' = 'skip') before AS",
         old.name
     );

@@ -6,11 +6,14 @@
 //! A view is always the result of one position: a commit of several entries waits in an overlay, which
 //! its last entry reveals (decision 78).
 
+use std::collections::BTreeMap;
+
 use super::{
     query_row::QueryRow,
     roster::{Assignment, Roster},
     view_log,
     view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewMeta},
+    view_state::settled,
 };
 use crate::core::{
     Error, WriteBuffer, invalid,
@@ -93,7 +96,9 @@ pub(super) fn store(
     let is_clear = view.sweep(buffer, query.id)?;
     if is_clear {
         let first = view.totals.next_change;
-        view.write(buffer, query.id, part)?;
+        let last = buffer.head.position.value();
+        let reached = settled(buffer, &view, row, last, &mut BTreeMap::new())?;
+        view.write(buffer, query.id, part, reached)?;
         if let Some(progress) = &part.progress {
             view.pass_input(progress.position);
             let has_cursor = |id: &u64| part.cursors.iter().any(|cursor| cursor.view_id == *id);

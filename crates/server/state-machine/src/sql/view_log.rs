@@ -38,9 +38,9 @@ impl ChunkWriter {
     pub fn finish(&mut self) -> Option<ViewChunk> {
         let Self { encoded, count } = core::mem::take(self);
         (count > 0).then(|| ViewChunk {
-            changes: Vec::new(),
             compressed: lz4_flex::block::compress_prepend_size(&encoded).into_boxed_slice().into(),
             compressed_count: count,
+            ..ViewChunk::default()
         })
     }
 }
@@ -97,12 +97,14 @@ pub(super) fn read(
     let mut bytes = 0;
     for row in reader.scan(&chunk_key(id, numbers.start), Some(&chunk_key(id, numbers.end))) {
         let (key, value) = row?;
-        let chunk = uncompressed(decode(value)?)?;
+        let stored: ViewChunk = decode(value)?;
+        let position_min = stored.position_min;
+        let chunk = uncompressed(stored)?;
         let wanted = last_number(&key)? - numbers.start + 1;
         let passed = (chunk.changes.len() as u64).saturating_sub(wanted);
         for change in chunk.changes.into_iter().skip(passed as usize) {
             bytes += change.encoded_len();
-            changes.push(change);
+            changes.push(ViewChange { position: change.position.max(position_min), ..change });
             if bytes >= bytes_max {
                 return Ok(changes);
             }

@@ -17,7 +17,7 @@ use crate::{
     event::sweep::{is_spent, resume_time, spend, work_of},
 };
 use quorate_proto::{
-    command::v1::{CommitQuery, Reason, Refusal, ViewChange},
+    command::v1::{CommitQuery, Reason, Refusal, ViewChange, ViewChunk},
     refusal,
 };
 use quorate_store::{Reader, Row, Rows, StoreError};
@@ -213,12 +213,14 @@ impl ViewMeta {
         }
     }
 
-    /// Stores the changes of a part. Those of all parts take effect with the last.
+    /// Stores the changes of a part. Those of all parts take effect with the last. The view has `reached`
+    /// a position without them.
     pub(super) fn write(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         id: u64,
         part: &CommitQuery,
+        reached: u64,
     ) -> Result<(), Error> {
         let CommitQuery { changes, log, .. } = part;
         let is_last = part.progress.is_some();
@@ -250,7 +252,12 @@ impl ViewMeta {
         }
         for chunk in log {
             totals.next_change += view_log::count(chunk);
-            totals.log_bytes += view_log::append(buffer, id, totals.next_change - 1, chunk);
+            totals.log_bytes += view_log::append(
+                buffer,
+                id,
+                totals.next_change - 1,
+                &ViewChunk { position_min: reached, ..chunk.clone() },
+            );
         }
         if is_last {
             self.totals = totals;
@@ -499,11 +506,14 @@ fn set(buffer: &mut WriteBuffer<'_>, id: u64, key: &[u8], row: &[u8]) {
     }
 }
 
-/// The refusal for a change that does not fit the stored rows. It is logged, so it quotes none.
+/// The refusal for a change that does not fit the stored rows. It becomes the reason for a pause.
 fn mismatch(change: &ViewChange) -> Refusal {
     let fault = if change.before.is_empty() {
-        "adds a second row with the same key: replace the view by one whose key is unique, or \
-         by one without a PRIMARY KEY"
+        &format!(
+            "adds a second row with the same key, {:.200}: replace the view by one whose key is \
+             unique, or by one without a PRIMARY KEY",
+            String::from_utf8_lossy(&change.after)
+        )
     } else {
         "changes a row that the view does not have: replace the view, which builds it again"
     };

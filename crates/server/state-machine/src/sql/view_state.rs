@@ -14,13 +14,16 @@ use super::{
     view_log,
     view_rows::{KeyBounds, ViewMeta, ViewPage},
 };
-use crate::core::{Requirement, Requires as _, View, catch_refusal, rows::block::Block};
+use crate::core::{
+    Error, Names, RequiredAccess, Requirement, Requires as _, Rights, View, catch_refusal,
+    rows::block::Block,
+};
 use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::ViewChange,
     sql::v1::ViewStatus,
 };
-use quorate_store::StoreError;
+use quorate_store::{Reader, StoreError};
 use quorate_types::Duration;
 
 /// How far a materialized view is, and how large.
@@ -28,6 +31,8 @@ use quorate_types::Duration;
 pub struct ViewState {
     /// The view's rows are the result of the events up to and including this position.
     pub position: u64,
+    /// The same, or less while it lacks what time has changed in an input view at that position.
+    pub settled: u64,
     /// The log time of its last commit, in milliseconds since 1970; 0 before the first.
     pub log_time_ms: u64,
     /// Whether it has caught up with the events from before its creation.
@@ -52,13 +57,16 @@ pub(super) fn hide_quotes(
     row: &mut QueryRow,
 ) -> Result<(), StoreError> {
     let Some(viewer) = view.viewer().filter(|rights| rights.is_restricted()) else { return Ok(()) };
+    if row.reason.is_empty() && row.progress.last_skipped.is_empty() {
+        return Ok(());
+    }
     let mut verdict = Ok(());
     Needs(query, all).requires(&mut |requirement| match requirement {
         _ if verdict.is_err() => {}
         Requirement::Grant(wanted) if wanted.access == Access::Read => {
             verdict = viewer.require(&wanted).map_err(Into::into);
         }
-        Requirement::Source(name) => verdict = require_source(view.reader().as_ref(), viewer, name),
+        Requirement::Source(name) => verdict = require_quoted(view, viewer, name),
         _ => {}
     });
     let Err(denial) = catch_refusal(verdict)? else { return Ok(()) };
@@ -75,6 +83,51 @@ pub(super) fn hide_quotes(
     Ok(())
 }
 
+fn require_quoted(view: &View, viewer: &Rights, name: &str) -> Result<(), Error> {
+    require_source(view.reader().as_ref(), viewer, name)?;
+    for stream in view.quoted_streams(name)? {
+        viewer.require(&RequiredAccess::new(Access::Read, Kind::Stream, Names::exact(&stream)))?;
+    }
+    Ok(())
+}
+
+/// The position before the first input that a view lacks, at most `last`. That can be before its last
+/// commit, because time changes an input view without a new position. `known` has the results for the
+/// views that were visited, since many ways may lead to one.
+pub(super) fn settled(
+    reader: &dyn Reader,
+    view: &ViewMeta,
+    row: &QueryRow,
+    last: u64,
+    known: &mut BTreeMap<u64, u64>,
+) -> Result<u64, StoreError> {
+    let committed = row.progress.position;
+    if !view.is_whole || view.lacks_cursor {
+        return Ok(committed);
+    }
+    // The view is current up to its first unread event; `first_input` is 0 if there is none.
+    let mut position = view.first_input.checked_sub(1).unwrap_or(last);
+    for cursor in &row.cursors {
+        let id = cursor.view_id;
+        let input =
+            ViewMeta::find(reader, id)?.filter(|input| input.first_change <= cursor.next_change);
+        let Some(input) = input else { return Ok(committed) };
+        let through = if cursor.next_change < input.totals.next_change {
+            // A limit of 0 bytes reads exactly one change.
+            let unread =
+                view_log::read(reader, id, cursor.next_change..input.totals.next_change, 0)?;
+            unread.first().map_or(0, |change| change.position.saturating_sub(1))
+        } else if let Some(&through) = known.get(&id) {
+            through
+        } else {
+            let through = settled(reader, &input, &QueryRow::load(reader, id)?, last, known)?;
+            *known.entry(id).or_insert(through)
+        };
+        position = position.min(through);
+    }
+    Ok(position)
+}
+
 impl View {
     /// The state of a materialized view; `None` if it was dropped or replaced.
     pub fn view_state(&self, id: u64) -> Result<Option<ViewState>, StoreError> {
@@ -82,7 +135,8 @@ impl View {
         let Some(view) = ViewMeta::find(reader, id)? else { return Ok(None) };
         let mut row = QueryRow::load(reader, id)?;
         let last = self.head()?.position.value();
-        let position = self.included(&view, &row, last, &mut BTreeMap::new())?;
+        let settled = settled(reader, &view, &row, last, &mut BTreeMap::new())?;
+        let position = settled.max(row.progress.position);
         let viewer = self.viewer().filter(|rights| rights.is_restricted());
         if viewer.is_some() && !row.reason.is_empty() {
             let all = roster::all(reader)?;
@@ -91,7 +145,7 @@ impl View {
             }
         }
         let is_ready = view.is_whole && row.progress.position >= row.created_after;
-        if row.reason.is_empty() && (position < last || !is_ready) {
+        if row.reason.is_empty() && (settled < last || !is_ready) {
             row.reason = self.paused_input(id, &view, &row)?.unwrap_or_default();
         }
         let time = row.progress.log_time.or(row.commit_time).unwrap_or_default();
@@ -99,6 +153,7 @@ impl View {
             time.seconds.saturating_mul(1_000).saturating_add((time.nanos / 1_000_000).into());
         Ok(Some(ViewState {
             position,
+            settled,
             log_time_ms: millis.try_into().unwrap_or(0),
             is_ready,
             paused: Some(row.reason).filter(|reason| !reason.is_empty()),
@@ -156,40 +211,6 @@ impl View {
         };
         hide_quotes(self, query, &all, &mut row)?;
         Ok(format!("it waits for the paused materialized view {:?}: {}", query.name, row.reason))
-    }
-
-    /// The position that a view includes, at most `last`. `known` has those of the views that were
-    /// visited, since many ways may lead to one.
-    fn included(
-        &self,
-        view: &ViewMeta,
-        row: &QueryRow,
-        last: u64,
-        known: &mut BTreeMap<u64, u64>,
-    ) -> Result<u64, StoreError> {
-        let reader = self.reader().as_ref();
-        let committed = row.progress.position;
-        if !view.is_whole || committed >= last || view.lacks_cursor {
-            return Ok(committed);
-        }
-        // The view is current up to its first unread event; `first_input` is 0 if there is none.
-        let mut included = view.first_input.checked_sub(1).unwrap_or(last);
-        for cursor in &row.cursors {
-            let id = cursor.view_id;
-            let Some(input) = ViewMeta::find(reader, id)? else { return Ok(committed) };
-            let through = if cursor.next_change < input.totals.next_change {
-                // A limit of 0 bytes reads exactly one change.
-                let unread = self.view_changes(id, cursor.next_change, 0)?;
-                unread.first().map_or(0, |change| change.position.saturating_sub(1))
-            } else if let Some(&through) = known.get(&id) {
-                through
-            } else {
-                let through = self.included(&input, &QueryRow::load(reader, id)?, last, known)?;
-                *known.entry(id).or_insert(through)
-            };
-            included = included.min(through);
-        }
-        Ok(included.max(committed))
     }
 
     /// The age of the first event after the position that a view includes; zero if there is none.

@@ -143,6 +143,20 @@ fn a_query_that_ends_fails_only_for_rows_that_are_still_there() {
 }
 
 #[test]
+fn a_failure_expires_with_its_row() {
+    let recent = "SELECT v FROM plain WHERE record_time > NOW() - INTERVAL '2' SECOND";
+    for select in
+        [format!("{recent} AND 6 / v > 1"), format!("SELECT v FROM ({recent}) WHERE 6 / v > 1")]
+    {
+        let mut run = Run::new(&format!("CREATE MATERIALIZED VIEW m AS {select}"));
+        run.step(&[(1, 0.)]).unwrap();
+        assert_eq!(run.engine.failures(), 1);
+        run.engine.advance(2_000).unwrap();
+        assert_eq!(run.engine.failures(), 0, "{select}");
+    }
+}
+
+#[test]
 fn aggregates_of_doubles_keep_no_trace_of_a_retracted_row() {
     let mut run =
         Run::new("CREATE MATERIALIZED VIEW m AS SELECT SUM(v), AVG(v), VAR_POP(v) FROM d");
@@ -177,6 +191,9 @@ fn the_slowest_partition_gives_the_watermark_and_a_new_one_never_moves_it_back()
         assert_eq!(run.produce("p:2", 2_100, 60_000), Some(2_500));
         assert_eq!(run.produce("p:2", 9_000, 60_000), Some(8_000));
         assert_eq!(run.changes(), "+I[2]");
+        // The topic is created again, so its partitions have no time yet.
+        run.partitions.iter_mut().for_each(|partition| partition.created_after = 5);
+        assert_eq!(run.produce("p:1", 20_000, 60_000), Some(8_000));
     }
 }
 
