@@ -55,8 +55,11 @@ pub struct Owner {
     run: Option<Run>,
     /// The command that the state does not show yet.
     proposed: Option<CommitQuery>,
-    /// While parts of a commit are left: what only its last part has.
+    /// While parts of a commit are left: what only its last part has. It is empty while the first
+    /// parts of a large step are staged.
     committing: Option<CommitQuery>,
+    /// Whether such parts wait for their last one. A replay would add them again.
+    has_staged: bool,
     committed_at: Option<Instant>,
     failure: Option<Failure>,
     pace: Pace,
@@ -72,6 +75,7 @@ impl Owner {
             run: None,
             proposed: None,
             committing: None,
+            has_staged: false,
             committed_at: None,
             failure: None,
             pace: Pace::default(),
@@ -101,7 +105,8 @@ impl Owner {
         if let Some(part) = self.next_part(&row) {
             return Ok(OwnerStep::Propose(Op::CommitQuery(part)));
         }
-        if let Some(failure) = self.failure.as_ref().filter(|of| of.after <= row.progress.position)
+        if let Some(failure) =
+            self.failure.as_ref().filter(|of| self.has_staged || of.after <= row.progress.position)
         {
             self.run = None;
             return Ok(OwnerStep::Propose(Self::pause(&self.of, &failure.reason, 0)));
@@ -127,13 +132,21 @@ impl Owner {
         if run.loading.is_some() {
             return Ok(OwnerStep::Continue);
         }
+        if run.must_stage(self.size) {
+            run.outbox.changes.seal();
+            self.committing = Some(CommitQuery::default());
+            self.has_staged = true;
+            return Ok(OwnerStep::Continue);
+        }
         run.update_omissions();
-        let must_commit =
-            last == Some(run.position) || (has_changes(run, &row) && run.is_full(self.size));
+        let must_commit = self.has_staged
+            || last == Some(run.position)
+            || (has_changes(run, &row) && run.is_full(self.size));
         let interval = commit_interval(&self.of, run, &row, view, must_commit)?;
         let until = interval.map(|interval| self.committed_at.map_or(now, |at| at.after(interval)));
         if until.is_some_and(|due| due <= now) {
             self.committing = Some(run.checkpoint(&row, self.size));
+            self.has_staged = false;
         } else if run.batch.is_none() {
             let after = run.open.unwrap_or(run.position);
             return Ok(OwnerStep::Read { after, until, from_feed: after >= row.created_after });

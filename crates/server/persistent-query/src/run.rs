@@ -26,6 +26,9 @@ const LOADED_BYTES_PER_CALL: usize = 1 << 20;
 /// Loading this many checkpoints costs as much as loading one more entry's worth of bytes.
 const CHECKPOINTS_PER_ENTRY: usize = 128;
 
+/// The output of a step is staged once it takes the memory of this many entries.
+const STAGED_ENTRIES: usize = 8;
+
 /// Why a query cannot continue.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -273,6 +276,10 @@ impl Run {
             self.open = next;
             self.engine.begin_step();
             self.push(item, &batch.partitions).map_err(|error| self.failure(&error))?;
+            self.drain(self.step.max(self.position))?;
+            if self.must_stage(size) {
+                break;
+            }
         }
         // Log time may have filled the call before the first row of a page.
         if batch.changes.len() < changes {
@@ -385,12 +392,17 @@ impl Run {
         self.take_output(step)
     }
 
-    /// Moves what the engine has published to the outbox. As JSON it may need more memory than before.
+    /// Takes the output at the end of a step.
     fn take_output(&mut self, step: u64) -> Result<(), Failure> {
         let failed = self.engine.failures();
         if core::mem::replace(&mut self.omissions.failed, failed) > 0 && failed == 0 {
             self.recovered_at = step;
         }
+        self.drain(step)
+    }
+
+    /// Moves what the engine has published to the outbox. As JSON it may need more memory than before.
+    fn drain(&mut self, step: u64) -> Result<(), Failure> {
         let limit = limits(&self.options).memory_bytes;
         let start = self.outbox.memory_bytes();
         while self.take_change(step).map_err(|what| self.unfit(step, &what))? {
@@ -434,6 +446,12 @@ impl Run {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.engine.memory_bytes() + self.outbox.memory_bytes()
+    }
+
+    /// Whether a step has so much output that the first parts of its commit cannot wait for its end. One
+    /// write can close very many windows.
+    pub(crate) fn must_stage(&self, size: EntrySize) -> bool {
+        self.open.is_some() && self.outbox.memory_bytes() >= STAGED_ENTRIES * size.bytes
     }
 
     /// Whether enough for one entry has accumulated.

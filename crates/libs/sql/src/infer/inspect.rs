@@ -38,7 +38,16 @@ pub struct Inspector {
     noted: BTreeSet<String>,
     /// The sources that would read changes as rows, and have no note on that yet; and whether each is inferred.
     plain: Vec<(Arc<Source>, bool)>,
+    /// The metadata that the query reads without a declaration, until it has a note.
+    implicit: Vec<Implicit>,
     notes: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Implicit {
+    source: Arc<Source>,
+    name: String,
+    events: u64,
 }
 
 #[derive(Debug)]
@@ -73,6 +82,15 @@ impl Inspector {
             if source.format == Format::Json && !knows_types && !read.contains_key(&source.name) {
                 inspector.plain.push((Arc::clone(source), is_inferred(&source.name)));
             }
+            for (field, _) in
+                source.fields.iter().zip(&used).filter(|(of, used)| **used && of.is_implicit)
+            {
+                inspector.implicit.push(Implicit {
+                    source: Arc::clone(source),
+                    name: field.column.name.clone(),
+                    events: 0,
+                });
+            }
             let time = source.watermark.map(|rule| rule.column);
             let is_in_data = |at: &usize| match source.format {
                 Format::Json => true,
@@ -103,6 +121,7 @@ impl Inspector {
     pub fn ignore_absent_columns(&mut self) {
         self.notes.clear();
         self.declared.clear();
+        self.implicit.clear();
     }
 
     /// What to do if an event of this stream does not fit its source, if that is inferred.
@@ -114,7 +133,30 @@ impl Inspector {
     pub fn inspect(&mut self, event: &Event<'_>) {
         self.inspect_declared(event);
         self.note_changes(event);
+        self.note_undeclared(event);
         self.inspect_inferred(event);
+    }
+
+    /// Adds a note if one of the first events has a field with the name of metadata that the query reads.
+    fn note_undeclared(&mut self, event: &Event<'_>) {
+        self.implicit.retain_mut(|Implicit { source, name, events }| {
+            if !selects(source, event) {
+                return true;
+            }
+            *events += 1;
+            let mut is_field = false;
+            if let Some(data) = object(event.data) {
+                children(data, &mut |field, _| is_field |= field == name);
+            }
+            if is_field {
+                self.notes.push(format!(
+"`{name}` is the event's own here; to read the field `{name}` of its data, declare \
+                     that column in `{}`",
+source.name
+));
+            }
+            !is_field && *events < NAMED_EVENTS
+        });
     }
 
     /// Records which declared columns the event has, and stops watching a source once all have appeared.

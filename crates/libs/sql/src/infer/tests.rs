@@ -280,3 +280,14 @@ fn an_average_of_inferred_integers_gets_a_note() {
         assert!(notes.iter().all(|note| note.ends_with("write CAST(`x` AS DOUBLE)")));
     }
 }
+
+#[test]
+fn an_undeclared_field_with_the_name_of_metadata_gets_a_note() {
+    let source = "CREATE SOURCE t (x INT) FROM STREAM 't'";
+    let [_, notes] =
+        run(source, false, "SELECT type, version FROM t", &events(r#"1, "type": "refund""#));
+    assert!(
+        matches!(&notes[..], [only] if only.starts_with("`type` is the event's own")),
+        "{notes:?}"
+    );
+}

@@ -70,3 +70,35 @@ fn a_query_publishes_nothing_of_a_view_that_it_has_copied_in_part() {
     let events = node.h.view().events("out", 0, usize::MAX, usize::MAX).unwrap();
     assert_eq!(Rows::from_iter(events.iter().map(|event| pair(event.data()))), [(20, 40)]);
 }
+
+#[test]
+fn a_step_may_insert_more_rows_than_fit_into_memory_and_shows_them_at_once() {
+    for is_malformed in [false, true] {
+        let mut node = Node::new(&[
+            "CREATE MATERIALIZED VIEW m WITH ('max-memory' = '16KiB') AS SELECT k, v FROM t",
+        ]);
+        node.size = SMALL;
+        node.run();
+        let event = |k| {
+            let v = if is_malformed && k == 400 { "[]" } else { "1" };
+            Event {
+                r#type: "E".into(),
+                data: Some(format!(r#"{{"k":{k},"v":{v}}}"#).into()),
+                ..Event::default()
+            }
+        };
+        let events = (0..500).map(event).collect();
+        node.h.apply(Op::Append(AppendRequest {
+            stream: "in".into(),
+            events,
+            ..Default::default()
+        }));
+        while node.step(0) {
+            assert!([0, 500].contains(&node.state("m").rows));
+        }
+        node.sql("RESUME MATERIALIZED VIEW m WITH ('on-error' = 'skip')").unwrap();
+        node.run();
+        assert_eq!(node.rows("m").len(), 500 - usize::from(is_malformed));
+        node.h.view().recount().unwrap();
+    }
+}
