@@ -1,10 +1,12 @@
 //! What a materialized view costs its reader: a lookup against a `kv get`, and the delay from an
 //! acknowledged append to the view against a put. Three real processes, and one call at a time.
-//! Then what views cost the writers of their stream.
+//! Then what views cost the writers of their stream. With `--large`, views beyond the memory instead.
 //!
 //! `cargo bench --bench views -- --help`
 
 #![allow(missing_docs)]
+
+mod large;
 
 use std::{path::PathBuf, process::Command, time::Duration};
 
@@ -41,6 +43,9 @@ struct Options {
     /// Numbers of views on one stream, for which to measure the rate of appends
     #[arg(long, value_delimiter = ',', default_value = "0,1,10,100")]
     views: Vec<u64>,
+    /// Only measure a count by this many keys, and a join of half as many orders to a tenth as many customers
+    #[arg(long, value_name = "KEYS")]
+    large: Option<u64>,
     /// Also measure this PostgreSQL database, with psql and pgbench; it replaces the schema quorate_bench
     #[arg(long, value_name = "URL")]
     postgres: Option<String>,
@@ -52,6 +57,10 @@ struct Options {
 #[tokio::main]
 async fn main() {
     let options = Options::parse();
+    if let Some(keys) = options.large {
+        large::count(&options.program, keys).await;
+        return large::join(&options.program, keys / 2, keys / 10).await;
+    }
     println!("{options:?}\nMedians in microseconds.");
     for &rows in &options.rows {
         let cluster = Cluster::builder(3).program(&options.program).start().await;
@@ -85,7 +94,7 @@ fn orders(customers: impl IntoIterator<Item = u64>) -> Append {
 
 /// Makes a view with one row for each customer, and waits until it has caught up.
 async fn fill(client: &Client, rows: u64) {
-    let view = format!("CREATE MATERIALIZED VIEW totals WITH ('max-state' = '1GiB') AS {TOTALS}");
+    let view = format!("CREATE MATERIALIZED VIEW totals AS {TOTALS}");
     for sql in [SOURCE, &view] {
         client.sql(sql).await.expect("it is valid");
     }

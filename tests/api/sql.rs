@@ -2,6 +2,7 @@
 
 mod catalog;
 mod first_look;
+mod large;
 mod omissions;
 mod parameters;
 mod permissions;
@@ -222,13 +223,15 @@ async fn a_live_query_ends_if_no_node_has_a_leader() {
 
 #[tokio::test]
 async fn a_query_beyond_a_limit_fails_alone() {
-    let cluster = one("sql_queries_max = 2\nsql_query_memory = \"1MiB\"\n").await;
+    let cluster = one("sql_queries_max = 2\nsql_memory = \"16MiB\"\n").await;
     let client = cluster.client();
     client.sql(SOURCE).await.unwrap();
     let mut other = client.sql("SELECT n FROM t WHERE n < 0 EMIT CHANGES").await.unwrap();
     fill(&client, 0..200).await;
-    let error = select(&client, "SELECT COUNT(DISTINCT text) FROM t").await.unwrap_err();
-    assert_eq!((error.reason(), error.fact("limit")), (Some(Reason::QueryLimit), Some("1048576")));
+    let large = "SELECT COUNT(DISTINCT REPEAT(text, 8)) FROM t";
+    let error = select(&client, large).await.unwrap_err();
+    assert_eq!((error.reason(), error.fact("limit")), (Some(Reason::QueryLimit), Some("8388608")));
+    assert!(error.to_string().contains("materialized view"), "{error}");
     let error = select(&client, "SELECT 1 / (n - 7) FROM t").await.unwrap_err();
     assert_eq!((error.reason(), error.fact("position")), (Some(Reason::QueryFailed), Some("8")));
     assert_eq!(select(&client, "SELECT * FROM t LIMIT 3").await.unwrap().len(), 3);
@@ -245,7 +248,7 @@ async fn a_query_beyond_a_limit_fails_alone() {
 #[tokio::test]
 async fn heavy_events_delay_no_other_statement_and_their_work_ends_with_the_client() {
     // With this memory, the limit of steps is hours away.
-    let cluster = one("sql_memory = \"4096GiB\"\nsql_query_memory = \"1024GiB\"\n").await;
+    let cluster = one("sql_memory = \"4096GiB\"\n").await;
     let client = cluster.client();
     let source = "CREATE SOURCE e (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM 'e'";
     client.sql(source).await.unwrap();

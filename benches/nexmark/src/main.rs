@@ -121,7 +121,7 @@ fn run(sql: &str, events: &[(i64, String)], warm_up: usize) -> Result<Run> {
     let mut catalog = Catalog::default();
     split(SOURCES).iter().try_for_each(|piece| catalog.define(piece.text))?;
     let query = catalog.query(&format!("{sql} EMIT CHANGES"))?;
-    let mut engine = Engine::new(&query, Limits { state_bytes: 8 << 30, memory_bytes: 8 << 30 });
+    let mut engine = Engine::new(&query, Limits { memory_bytes: 8 << 30 });
     let mut result = Run::default();
     let mut drain = |engine: &mut Engine| {
         while let Some(change) = black_box(engine.pop()) {

@@ -14,7 +14,7 @@ const SERVERS: &str = "bootstrap.servers";
 /// The flags of the translation.
 #[derive(Debug, Args)]
 pub(super) struct FlinkArgs {
-    /// Print the query as a script for Apache Flink instead of running it. Statements before it may
+    /// Print a query or a materialized view as a script for Apache Flink instead of running it. Statements before it may
     /// define sources and views, which are not stored
     #[arg(long, conflicts_with = "show_late")]
     pub(super) to_flink: bool,
@@ -61,11 +61,25 @@ impl FlinkArgs {
                         "--to-flink does not translate a STATEMENT SET; pass each INSERT alone";
                     return Err(Error::Usage(message.into()));
                 }
-                Statement::CreateMaterialized { query, .. } => query.to_flink(None, &options),
                 // Only definitions may come before the last statement.
                 _ if number < pieces.len() => break,
                 Statement::Select(query) => query.to_flink(None, &options),
-                Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),
+                Statement::Insert { stream, query, .. } => {
+                    let script = query.to_flink(Some(&stream), &options);
+                    script.map(|script| {
+                        if query.writes_upserts_on_flink() {
+                            compaction(&stream) + &script
+                        } else {
+                            script
+                        }
+                    })
+                }
+                Statement::CreateMaterialized { name, query, .. } => {
+                    let stream = format!("{name}-flink");
+                    let script = query.to_flink(Some(&stream), &options);
+                    let reader = query.to_view_of_flink(&name, &stream);
+                    script.map(|script| [compaction(&stream), switch(&reader), script].concat())
+                }
                 _ => break,
             };
             return context
@@ -73,10 +87,25 @@ impl FlinkArgs {
                 .line(&translated.map_err(|error| Error::failed(error.to_string()))?);
         }
         Err(Error::Usage(
-            "--to-flink expects one SELECT or INSERT, after any CREATE SOURCE and CREATE VIEW"
+            "--to-flink expects one SELECT, INSERT or CREATE MATERIALIZED VIEW, after any CREATE SOURCE and CREATE VIEW"
                 .into(),
         ))
     }
+}
+
+/// The comment with the command that prepares the stream of upserts.
+fn compaction(stream: &str) -> String {
+    format!(
+        "-- Before you submit this script to Flink, run:\n--   quorate events limits {stream} --compact\n\n"
+    )
+}
+
+/// The comment with the statements that let a view follow Flink's result.
+fn switch(statements: &str) -> String {
+    let lines = String::from_iter(statements.lines().map(|line| format!("--   {line}\n")));
+    format!(
+        "-- Once Flink has caught up, switch the view's readers to its result:\n--   quorate sql <<'END'\n{lines}--   END\n\n"
+    )
 }
 
 /// The cluster's sources and views.

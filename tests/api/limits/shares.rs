@@ -225,12 +225,17 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
         clients.push(client);
     }
     let [shop, bank] = &clients[..] else { unreachable!() };
+    // Each pattern takes memory that no cache can give back.
+    let select = |source: &str, patterns: usize| {
+        let matches = (0..patterns).map(|n| format!("REGEXP(CAST(n AS STRING), '[0-9]|x{n}')"));
+        format!("SELECT n FROM `{source}` WHERE {}", Vec::from_iter(matches).join(" AND "))
+    };
     // Idle queries fill the memory, until the next one is paused.
     let (mut count, mut paused) = (0, None);
     while paused.is_none() {
         count += 1;
         let name = format!("shop/{count}");
-        let select = "SELECT n FROM `shop/t` GROUP BY n, REPEAT('x', 100000 + n)";
+        let select = select("shop/t", 6);
         shop.sql(format!("INSERT INTO STREAM '{name}' {select}")).await.expect("created");
         let settled = eventually("the query to settle", async || {
             let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
@@ -243,14 +248,12 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
     assert!(last.reason.contains("resumes by itself"), "{}", last.reason);
     shop.sql(format!("PAUSE QUERY `{}`", last.name)).await.expect("paused");
 
-    let select = "SELECT n FROM `bank/t` GROUP BY n, REPEAT('x', 110000 + n)";
+    let select = select("bank/t", 7);
     bank.sql(format!("INSERT INTO STREAM 'bank/large' {select}")).await.expect("created");
     status(bank, "bank/large", QueryState::Running).await;
-    // The query may have resumed before a list would show its pause.
     let evicted = eventually("an eviction", async || {
-        let log = cluster.log(1);
-        let line = log.lines().find(|line| line.contains("more than its share"))?;
-        line.split('"').nth(1).map(str::to_owned)
+        let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
+        Some(all.into_iter().find(|query| query.reason.contains("more than its share"))?.name)
     })
     .await;
     assert!(!cluster.log(1).lines().any(|line| line.contains("paused") && line.contains("bank/")));

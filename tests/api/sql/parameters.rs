@@ -49,7 +49,7 @@ async fn parameters_are_bounded_values_that_a_resume_token_covers() {
 
 #[tokio::test]
 async fn an_error_on_memory_names_a_join_without_keys() {
-    let cluster = one("sql_query_memory = \"1MiB\"").await;
+    let cluster = one("sql_memory = \"16MiB\"").await;
     let client = cluster.client();
     select(&client, SOURCE).await.unwrap();
     append(&client, "t", (0..500).map(|n| json!({"n": n}))).await;

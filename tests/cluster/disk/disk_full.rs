@@ -3,6 +3,7 @@
 //! Each test runs itself again in a mount namespace of its own. It is skipped if that is not permitted.
 
 mod equal_disk;
+mod views;
 
 use std::{
     env, fs, io,

@@ -142,7 +142,7 @@ async fn a_cluster_is_upgraded_to_the_next_release_under_load() {
     raised(&cluster, TEST_LEVEL).await;
     round(&cluster, 5, TEST_LEVEL).await;
     load.stop().await.check_own(&client).await;
-    assert_eq!(queries::numbers(&client).await.last(), Some(&15), "checkpoints were carried over");
+    assert_eq!(queries::numbers(&client).await.last(), Some(&15), "the state was carried over");
     same_state(&cluster).await;
 }
 

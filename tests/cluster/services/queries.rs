@@ -167,7 +167,7 @@ async fn a_window_of_many_entries_and_a_late_event_arrive_once_across_a_kill() {
 async fn a_query_pauses_with_its_reason_and_continues_after_resume() {
     let cluster = Cluster::builder(1).program(PROGRAM).settings("sql_memory = \"16MiB\"");
     let cluster = cluster.start().await;
-    let distinct = "CREATE QUERY q WITH ('max-state' = '4KiB') AS INSERT INTO STREAM 'out' \
+    let distinct = "CREATE QUERY q WITH ('max-memory' = '4KiB') AS INSERT INTO STREAM 'out' \
         SELECT DISTINCT n FROM t";
     let client = create(&cluster, distinct).await;
     append(&client, 0..500).await;
@@ -175,7 +175,7 @@ async fn a_query_pauses_with_its_reason_and_continues_after_resume() {
     let metrics = || page(cluster.admin_address(1), "/metrics");
     let alerts = async || metrics()?.1.find("quorate_sql_paused_queries 1");
     eventually("the metric", alerts).await;
-    client.sql("RESUME QUERY q WITH ('max-state' = '1MiB')").await.expect("resumed");
+    client.sql("RESUME QUERY q WITH ('max-memory' = '1MiB')").await.expect("resumed");
     processed(&client, 500).await;
 
     client.sql("PAUSE QUERY q").await.expect("paused");

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import tempfile
 import urllib.error
@@ -33,7 +34,7 @@ heartbeat.interval: 1 s
 parallelism.default: 2
 taskmanager.host: 127.0.0.1
 taskmanager.bind-host: 127.0.0.1
-taskmanager.numberOfTaskSlots: 1
+taskmanager.numberOfTaskSlots: {slots}
 taskmanager.cpu.cores: 1
 taskmanager.memory.task.heap.size: 512m
 taskmanager.memory.managed.size: 256m
@@ -70,10 +71,10 @@ def reachable(url):
 class Flink:
     """Ends with the test."""
 
-    def __init__(self, test):
+    def __init__(self, test, slots=1):
         self.folder = Path(tempfile.mkdtemp(dir=os.environ["WORK"]))
         ports = [address.split(":")[1] for address in free_addresses(3)]
-        (self.folder / "config.yaml").write_text(SETTINGS.format(*ports, folder=self.folder))
+        (self.folder / "config.yaml").write_text(SETTINGS.format(*ports, folder=self.folder, slots=slots))
         self.rest, self.gateway = (f"http://127.0.0.1:{port}" for port in ports[1:])
         self.processes = []
         test.addCleanup(lambda: [(process.kill(), process.wait()) for process in self.processes])
@@ -100,6 +101,7 @@ class Flink:
         """Runs a script in a new session, and returns the rows that its last statement leaves."""
         handle = call(f"{self.gateway}/v1/sessions", {})["sessionHandle"]
         session = f"{self.gateway}/v1/sessions/{handle}"
+        script = re.sub(r"^--.*\n", "", script, flags=re.MULTILINE)
         try:
             for statement in script.strip().removesuffix(";").split(";\n"):
                 started = call(f"{session}/statements", {"statement": statement})

@@ -1002,8 +1002,8 @@ impl ::prost::Name for AssignQueries {
         "/quorate.command.v1.AssignQueries".into()
     }
 }
-/// A commit of a persistent query, or a part of one (decision 22). While committed output is still
-/// staged, it is empty and appends the next part of that output.
+/// A commit of a persistent query, or a part of one (decision 22). While committed parts are still
+/// staged, it is empty and applies the next of them.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitQuery {
     /// The query's id.
@@ -1015,18 +1015,12 @@ pub struct CommitQuery {
     /// How many of these commands the query has applied; otherwise the command has no effect.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// The next part of the checkpoint.
-    #[prost(bytes = "bytes", tag = "4")]
-    pub state: ::prost::bytes::Bytes,
     /// The next results, and late events, which name their stream.
     #[prost(message, repeated, tag = "5")]
     pub events: ::prost::alloc::vec::Vec<super::super::event::v1::Event>,
     /// Set in the last part, with which all parts take effect.
     #[prost(message, optional, tag = "6")]
     pub progress: ::core::option::Option<super::super::sql::v1::Progress>,
-    /// In the last part: whether the checkpoint replaces all earlier ones.
-    #[prost(bool, tag = "7")]
-    pub full: bool,
     /// The next changes of a materialized view's rows, in order. One may stand for several steps.
     #[prost(message, repeated, tag = "8")]
     pub changes: ::prost::alloc::vec::Vec<ViewChange>,
@@ -1047,6 +1041,9 @@ pub struct CommitQuery {
     /// filling has none.
     #[prost(message, repeated, tag = "13")]
     pub log: ::prost::alloc::vec::Vec<ViewChunk>,
+    /// The next changes of its operators' state.
+    #[prost(message, repeated, tag = "14")]
+    pub state: ::prost::alloc::vec::Vec<StateChange>,
 }
 impl ::prost::Name for CommitQuery {
     const NAME: &'static str = "CommitQuery";
@@ -1056,6 +1053,26 @@ impl ::prost::Name for CommitQuery {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.CommitQuery".into()
+    }
+}
+/// A change of one row of a query's state. Only the query's owner understands it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateChange {
+    /// The row's key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Its new value; unset if it is deleted.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
+impl ::prost::Name for StateChange {
+    const NAME: &'static str = "StateChange";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.StateChange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.StateChange".into()
     }
 }
 /// Consecutive changes of a materialized view. A node stores a chunk without reading its changes.
@@ -1088,7 +1105,7 @@ impl ::prost::Name for ViewChunk {
 /// Commits that share a log entry. Each takes effect, or pauses its query, by itself.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitQueries {
-    /// At most 100, with 10,000 changes and events together. Each has `progress`.
+    /// At most 100, with 10,000 changes, events and rows of state together. Each has `progress`.
     #[prost(message, repeated, tag = "1")]
     pub commits: ::prost::alloc::vec::Vec<CommitQuery>,
 }

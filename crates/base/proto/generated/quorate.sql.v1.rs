@@ -420,7 +420,7 @@ pub struct Progress {
     /// Whether no more events were waiting to be read.
     #[prost(bool, tag = "7")]
     pub caught_up: bool,
-    /// The size of the query's state in memory, in bytes.
+    /// The size of the query's state, in bytes: in memory for a SELECT, and on disk for a stored query.
     #[prost(uint64, tag = "8")]
     pub state_bytes: u64,
     /// The position of the last skipped event, and why it did not fit; only for interactive queries.
@@ -582,7 +582,7 @@ impl ::prost::Name for ListQueriesResponse {
 /// The options of a persistent query that RESUME QUERY can change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueryOptions {
-    /// 'max-state', in bytes.
+    /// Unused since release 0.3, in which only the disk bounds the state.
     #[prost(uint64, optional, tag = "1")]
     pub max_state_bytes: ::core::option::Option<u64>,
     /// 'max-memory', in bytes.
@@ -635,7 +635,7 @@ pub struct QueryStatus {
     /// How far it has read.
     #[prost(message, optional, tag = "8")]
     pub progress: ::core::option::Option<Progress>,
-    /// The size of its checkpoints on each node's disk, in bytes.
+    /// Equal to `progress.state_bytes`.
     #[prost(uint64, tag = "9")]
     pub checkpoint_bytes: u64,
     /// When it last committed; unset before the first commit.
@@ -679,6 +679,9 @@ pub struct ViewStatus {
     /// Whether this is a new version, which replaces the view of its name once it has caught up.
     #[prost(bool, tag = "6")]
     pub replacement: bool,
+    /// Until it is ready: how many of the positions from before its creation it has read, from 0 to 99.
+    #[prost(uint32, tag = "7")]
+    pub filled_percent: u32,
 }
 impl ::prost::Name for ViewStatus {
     const NAME: &'static str = "ViewStatus";
@@ -782,7 +785,7 @@ pub enum QueryState {
     Starting = 1,
     /// A node runs it.
     Running = 2,
-    /// It waits for RESUME QUERY, or for memory; `reason` says which.
+    /// It waits for RESUME QUERY, for memory or for disk space; `reason` says which.
     Paused = 3,
 }
 impl QueryState {

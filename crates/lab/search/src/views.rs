@@ -8,8 +8,8 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{
-        AssignQueries, CommitQuery, CreateDefinition, DropDefinition, QueryStreams, ViewChange,
-        ViewCursor, command::Op,
+        AssignQueries, CommitQuery, CreateDefinition, DropDefinition, QueryStreams, StateChange,
+        ViewChange, ViewCursor, command::Op,
     },
     sql::v1::{Definition, ObjectKind, Progress},
 };
@@ -70,6 +70,8 @@ fn commit(view: &View, query: &Assignment, rng: &mut Rng) -> Result<Op, Error> {
         let before = view.view_row(query_id, &key)?.unwrap_or_default();
         let deletes = !before.is_empty() && chance(rng, 50);
         let after = if deletes { String::new() } else { format!("[{value:?}]") }.into();
+        part.state
+            .push(StateChange { key: key.clone().into(), value: (!deletes).then(|| value.into()) });
         part.changes.push(ViewChange { key: key.into(), before, after, position });
     }
     part.log = quorate_state_machine::testing::changelog(&part.changes);

@@ -56,7 +56,7 @@ export const abandonSaga = (queue, id) =>
 /** The ways to resume a query: a label, an option, and its value or an example of one. */
 const RESUMPTIONS = [
   ['Continue unchanged'],
-  ['Raise the limit of its state', 'max-state', null, '256MiB'],
+  ['Raise the limit of its memory', 'max-memory', null, '256MiB'],
   ['Skip the event at one position', 'skip-position', null, '4711'],
   ['Skip all events that do not fit their source', 'on-error', 'skip'],
   ['Skip the input that was removed', 'on-trimmed', 'skip'],

@@ -2,8 +2,9 @@
 
 use core::ops::{AddAssign, SubAssign};
 
+use crate::map::State;
 use crate::operator::{Change, Late, Operator};
-use crate::state::{Data, Part, Setting, State, Stateful, type_of};
+use crate::state::{Data, Part, Setting, Stateful, type_of};
 
 /// An aggregate function over values of type `V`. Its result should not depend on their order.
 ///
@@ -214,7 +215,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> KeyedAggregate<K, V, A> {
 
     /// The current result of a key.
     pub fn get(&self, key: &K) -> Option<A::Out> {
-        self.groups.get(key).map(|(_, accumulator)| self.function.result(accumulator))
+        self.groups.get(key).map(|group| self.function.result(&group.1))
     }
 
     /// Adds a value, and returns the changes of its key's result.

@@ -4,9 +4,11 @@
 //! table emits nothing.
 
 use core::marker::PhantomData;
+use std::borrow::Cow;
 
+use crate::map::State;
 use crate::operator::{END, Late, Operator, Record, Side, Time};
-use crate::state::{Data, Part, Setting, State, Stateful, type_of};
+use crate::state::{Data, Part, Setting, Stateful, type_of};
 
 /// Joins each event with the value that arrived last before it. It emits at once and ignores event time.
 /// The state has one value for each key.
@@ -36,7 +38,7 @@ impl<K: Data + Ord, L, R: Data> Operator for LatestJoin<K, L, R> {
     fn event(&mut self, event: Self::In, out: &mut Vec<Self::Out>) -> Result<(), Late<Self::In>> {
         match event {
             Side::Left(Record { key, time, value }) => {
-                let found = self.table.get(&key).cloned();
+                let found = self.table.get(&key).map(Cow::into_owned);
                 out.push(Record::new(key, time, (value, found)));
             }
             Side::Right(change) => self.table.insert(change.key, change.value),
@@ -95,7 +97,7 @@ impl<K: Data + Ord, L: Data, R: Data> Operator for AsOfJoin<K, L, R> {
     }
 
     fn awaits_watermark(&self) -> bool {
-        self.waiting.range(..).any(|(_, (_, row))| matches!(row, Side::Left(_)))
+        self.waiting.may_have(|(_, row)| matches!(row, Side::Left(_)))
     }
 
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {
@@ -109,10 +111,10 @@ impl<K: Data + Ord, L: Data, R: Data> Operator for AsOfJoin<K, L, R> {
         let current = self.table.get(&key);
         match value {
             Side::Left(value) => {
-                let found = current.map(|(_, value)| value.clone());
+                let found = current.map(|version| version.1.clone());
                 out.push(Record::new(key, time, (value, found)));
             }
-            Side::Right(_) if current.is_some_and(|(since, _)| *since > time) => {}
+            Side::Right(_) if current.is_some_and(|version| version.0 > time) => {}
             Side::Right(value) => self.table.insert(key, (time, value)),
         }
         None

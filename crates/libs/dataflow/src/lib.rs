@@ -22,9 +22,11 @@
 //! ```
 
 mod aggregate;
+mod backend;
 mod channel;
 mod flow;
 mod join;
+mod map;
 mod operator;
 mod session;
 mod state;
@@ -35,15 +37,17 @@ mod weigh;
 mod window;
 
 pub use aggregate::{Aggregate, Count, KeyedAggregate, Reduce, Retract, Sum};
+pub use backend::{Backend, Cache, MemoryBackend, Page, RowChange, StoredRow};
 pub use channel::{BUFFER_BYTES, Closed, Receiver, Sender, channel};
 pub use flow::{Aligned, Events, Flow, LateCount, Piped};
 pub use futures_core::Stream;
 pub use join::{AsOfJoin, LatestJoin};
+pub use map::{Entries, State};
 pub use operator::{
     Change, ChangeKind, END, Element, Late, Operator, Record, Side, Time, filter, flat_map, map,
 };
 pub use session::SessionAggregate;
-pub use state::{CheckpointError, Data, Part, Setting, State, Stateful};
+pub use state::{CheckpointError, Data, Part, Setting, Stateful};
 pub use watermark::{IdleTimeout, Watermarks};
 pub use weigh::Weigh;
 pub use window::{Window, WindowAggregate, Windowed, Windows};

@@ -6,8 +6,9 @@
 use core::time::Duration;
 
 use crate::aggregate::Aggregate;
+use crate::map::State;
 use crate::operator::{Change, ChangeKind, END, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, Setting, State, Stateful, type_of};
+use crate::state::{Data, Part, Setting, Stateful, type_of};
 use crate::window::{Window, Windowed, closed};
 
 /// Aggregates the values of each session, and emits the result when the session closes: when the
@@ -66,9 +67,10 @@ impl<K: Data + Ord, V, A: Aggregate<V>> SessionAggregate<K, V, A> {
 
     /// The last session that touches a window, and whether it was emitted.
     fn touching(&self, key: &K, window: Window) -> Option<(Window, bool)> {
-        let ((found, start), &(end, emitted, _)) =
-            self.sessions.range(..=(key.clone(), window.end)).next_back()?;
-        (found == key && end >= window.start).then_some((Window { start: *start, end }, emitted))
+        let own = (key.clone(), Time::MIN)..=(key.clone(), window.end);
+        let (place, session) = self.sessions.range_back(own).next()?;
+        let (end, emitted, _) = *session;
+        (end >= window.start).then_some((Window { start: place.1, end }, emitted))
     }
 
     fn result(&self, key: &K, window: Window, values: &A::Accumulator) -> Windowed<K, A::Out> {
@@ -105,9 +107,9 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
         }
         let key = event.key;
         let mut all = self.function.create(&event.value);
-        while let Some((session, emitted)) = self.touching(&key, window) {
-            let (_, _, mut values) =
-                self.sessions.remove(&(key.clone(), session.start)).expect("it was just found");
+        while let Some((session, emitted)) = self.touching(&key, window)
+            && let Some((_, _, mut values)) = self.sessions.remove(&(key.clone(), session.start))
+        {
             if emitted {
                 out.push(Change {
                     kind: ChangeKind::Delete,
@@ -128,7 +130,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
     }
 
     fn awaits_watermark(&self) -> bool {
-        self.sessions.range(..).any(|(_, (_, emitted, _))| !emitted)
+        self.sessions.may_have(|(_, emitted, _)| !emitted)
     }
 
     fn watermark(&mut self, time: Time, out: &mut Vec<Self::Out>) -> Option<Time> {

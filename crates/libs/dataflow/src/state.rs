@@ -1,16 +1,15 @@
-//! The state of operators: ordered maps that count their bytes and remember what changed.
+//! The parts of an operator's state: ordered maps, numbers and settings.
 //!
-//! An operator lists its parts once, in [`Stateful::parts`]. Sizes, incremental checkpoints and restores
-//! follow from that list. Checkpoints use postcard's wire format and have no checksum of their own.
-//! They begin with the operator's settings.
+//! An operator lists its parts once, in [`Stateful::parts`]. Sizes, checkpoints and the rows in a
+//! [`Backend`](crate::Backend) follow from that list. Checkpoints use postcard's wire format and have no
+//! checksum of their own. They begin with the operator's settings.
 
 use core::{any::type_name, fmt};
-use std::collections::{BTreeMap, btree_map::Entry};
-use std::ops::RangeBounds;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::weigh::{Weigh, size};
+use crate::backend::Cache;
+use crate::weigh::Weigh;
 
 /// What an operator can keep in its state. For checkpoints, the type must work with a format that is
 /// not self-describing: no `#[serde(flatten)]`, no untagged enums.
@@ -40,7 +39,7 @@ pub enum CheckpointError {
 /// Precedes the settings. No state begins so, because postcard writes no padded number.
 const SETTINGS_MARK: &[u8] = b"\x80\0S";
 
-/// One piece of an operator's state: a [`State`], a number or a [`Setting`].
+/// One piece of an operator's state: a [`State`](crate::State), a number or a [`Setting`].
 pub trait Part {
     /// What must be equal in an operator that restores this one's checkpoints.
     fn setting(&self) -> Option<String> {
@@ -55,6 +54,11 @@ pub trait Part {
     /// The bytes in memory of what changed since the last checkpoint.
     fn changed_bytes(&self) -> usize {
         0
+    }
+
+    /// The part as a cache, if it is a map that a backend can hold.
+    fn as_cache(&mut self) -> Option<&mut dyn Cache> {
+        None
     }
 
     /// Appends the changes since the last call, or everything.
@@ -151,11 +155,11 @@ fn settings(operator: &mut (impl Stateful + ?Sized)) -> String {
     settings.join(", ")
 }
 
-fn write(value: &impl Serialize, out: &mut Vec<u8>) {
+pub(crate) fn write(value: &impl Serialize, out: &mut Vec<u8>) {
     *out = postcard::to_extend(value, std::mem::take(out)).expect("state can be serialised");
 }
 
-fn read<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, CheckpointError> {
+pub(crate) fn read<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, CheckpointError> {
     let (value, rest) = postcard::take_from_bytes(input).map_err(|_| CheckpointError::Damaged)?;
     *input = rest;
     Ok(value)
@@ -177,186 +181,3 @@ macro_rules! numbers {
 }
 
 numbers!(i64 u64);
-
-#[derive(Debug)]
-struct Slot<V> {
-    value: V,
-    changed: bool,
-}
-
-/// The keys that changed since the last checkpoint.
-#[derive(Debug)]
-struct Changes<K> {
-    /// False until the first checkpoint, so that an operator without checkpoints pays nothing.
-    tracked: bool,
-    /// Each key, and whether it existed before this change.
-    keys: Vec<(K, bool)>,
-    bytes: usize,
-}
-
-impl<K: Clone> Changes<K> {
-    fn add(&mut self, key: &K, existed: bool, bytes: usize) {
-        if self.tracked {
-            self.keys.push((key.clone(), existed));
-            self.bytes += bytes;
-        }
-    }
-}
-
-/// An ordered map for the state of an operator. Each access takes logarithmic time.
-#[derive(Debug)]
-pub struct State<K, V> {
-    map: BTreeMap<K, Slot<V>>,
-    bytes: usize,
-    changes: Changes<K>,
-}
-
-impl<K, V> Default for State<K, V> {
-    fn default() -> Self {
-        let changes = Changes { tracked: false, keys: Vec::new(), bytes: 0 };
-        Self { map: BTreeMap::new(), bytes: 0, changes }
-    }
-}
-
-impl<K: Data + Ord, V: Data> State<K, V> {
-    /// The nodes of a B-tree are half full in the worst case, and ascending keys come close to it.
-    fn entry_bytes() -> usize {
-        // The pair is as large as a `Slot`.
-        2 * (size::<K>() + size::<(V, bool)>())
-    }
-
-    /// The number of entries.
-    pub fn len(&self) -> usize {
-        self.map.len()
-    }
-
-    /// Whether there is no entry.
-    pub fn is_empty(&self) -> bool {
-        self.map.is_empty()
-    }
-
-    /// The value of a key.
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.map.get(key).map(|slot| &slot.value)
-    }
-
-    /// The entries in a range, in order. Panics if the range starts after its end.
-    pub fn range(&self, range: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.map.range(range).map(|(key, slot)| (key, &slot.value))
-    }
-
-    /// Sets the value of a key.
-    pub fn insert(&mut self, key: K, value: V) {
-        self.update(key, |old| match old {
-            Some(old) => {
-                *old = value;
-                None
-            }
-            None => Some(value),
-        });
-    }
-
-    /// Lets `change` modify the value of a key. If there is none, inserts what `change` returns.
-    pub fn update(&mut self, key: K, change: impl FnOnce(Option<&mut V>) -> Option<V>) {
-        match self.map.entry(key) {
-            Entry::Vacant(entry) => {
-                let Some(value) = change(None) else { return };
-                let bytes = Self::entry_bytes() + entry.key().heap_bytes() + value.heap_bytes();
-                self.bytes += bytes;
-                self.changes.add(entry.key(), false, bytes);
-                entry.insert(Slot { value, changed: true });
-            }
-            Entry::Occupied(mut entry) => {
-                let slot = entry.get_mut();
-                let before = slot.value.heap_bytes();
-                change(Some(&mut slot.value));
-                let after = slot.value.heap_bytes();
-                self.bytes = (self.bytes + after).saturating_sub(before);
-                self.changes.bytes += after.saturating_sub(before);
-                if !std::mem::replace(&mut slot.changed, true) {
-                    let bytes = Self::entry_bytes() + entry.key().heap_bytes() + before;
-                    self.changes.add(entry.key(), true, bytes);
-                }
-            }
-        }
-    }
-
-    /// Removes a key, and returns its value.
-    pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (key, slot) = self.map.remove_entry(key)?;
-        Some(self.removed(key, slot).1)
-    }
-
-    /// Removes the first entry if its key fulfils a condition. With times as keys, this is a timer.
-    pub fn pop_if(&mut self, due: impl FnOnce(&K) -> bool) -> Option<(K, V)> {
-        let (key, slot) = self.map.first_entry().filter(|entry| due(entry.key()))?.remove_entry();
-        Some(self.removed(key, slot))
-    }
-
-    /// Removes the first entry of a range. Panics if the range starts after its end.
-    pub fn pop_in(&mut self, range: impl RangeBounds<K>) -> Option<(K, V)> {
-        let (key, slot) = self.map.extract_if(range, |_, _| true).next()?;
-        Some(self.removed(key, slot))
-    }
-
-    fn removed(&mut self, key: K, slot: Slot<V>) -> (K, V) {
-        let bytes = Self::entry_bytes() + key.heap_bytes() + slot.value.heap_bytes();
-        self.bytes = self.bytes.saturating_sub(bytes);
-        if !slot.changed {
-            self.changes.add(&key, true, size::<K>() + key.heap_bytes());
-        }
-        (key, slot.value)
-    }
-}
-
-/// The format: whether the map is replaced; each key with its value, or None if it was removed; None.
-impl<K: Data + Ord, V: Data> Part for State<K, V> {
-    fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    fn changed_bytes(&self) -> usize {
-        if self.changes.tracked { self.changes.bytes } else { self.bytes }
-    }
-
-    fn save(&mut self, full: bool, out: &mut Vec<u8>) {
-        let none = Changes { tracked: true, keys: Vec::new(), bytes: 0 };
-        let changes = std::mem::replace(&mut self.changes, none);
-        let full = full || !changes.tracked;
-        write(&full, out);
-        if full {
-            for (key, slot) in &mut self.map {
-                slot.changed = false;
-                write(&Some((key, Some(&slot.value))), out);
-            }
-        } else {
-            for (key, existed) in &changes.keys {
-                match self.map.get_mut(key) {
-                    Some(slot) if slot.changed => {
-                        slot.changed = false;
-                        write(&Some((key, Some(&slot.value))), out);
-                    }
-                    None if *existed => write(&Some((key, None::<V>)), out),
-                    _ => {}
-                }
-            }
-        }
-        write(&None::<()>, out);
-    }
-
-    fn load(&mut self, input: &mut &[u8]) -> Result<(), CheckpointError> {
-        if read(input)? {
-            *self = Self::default();
-        }
-        self.changes.tracked = false;
-        while let Some((key, value)) = read::<Option<(K, Option<V>)>>(input)? {
-            self.remove(&key);
-            if let Some(value) = value {
-                self.bytes += Self::entry_bytes() + key.heap_bytes() + value.heap_bytes();
-                self.map.insert(key, Slot { value, changed: false });
-            }
-        }
-        self.changes.tracked = true;
-        Ok(())
-    }
-}

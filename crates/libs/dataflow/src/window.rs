@@ -8,8 +8,9 @@
 use core::{ops::Range, time::Duration};
 
 use crate::aggregate::Aggregate;
+use crate::map::State;
 use crate::operator::{Change, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, Setting, State, Stateful, type_of};
+use crate::state::{Data, Part, Setting, Stateful, type_of};
 use crate::weigh::Weigh;
 
 /// The panes in a block, and the blocks in a larger one.
@@ -207,10 +208,10 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
         let mut panes = pieces.peekable();
         let first = panes.next()?;
         let value = if panes.peek().is_none() {
-            self.function.result(first)
+            self.function.result(&first)
         } else {
-            let mut all = self.function.copy(first);
-            panes.for_each(|pane| self.function.merge(&mut all, pane));
+            let mut all = self.function.copy(&first);
+            panes.for_each(|pane| self.function.merge(&mut all, &pane));
             let value = self.function.result(&all);
             self.function.discard(all);
             value
@@ -222,14 +223,11 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
     fn release(&mut self, key: &K, window: Window) {
         let next = self.windows.ending(window.end + self.windows.step);
         if next.start > window.start {
-            while let Some((_, pane)) = self.panes.pop_in(span(key, window.start, next.start)) {
-                self.function.discard(pane);
-            }
+            self.panes
+                .remove_in(span(key, window.start, next.start), |pane| self.function.discard(pane));
             for length in self.windows.blocks() {
                 let cut = (key.clone(), length, Time::MIN)..(key.clone(), length, next.start);
-                while let Some((_, block)) = self.blocks.pop_in(&cut.start..&cut.end) {
-                    self.function.discard(block);
-                }
+                self.blocks.remove_in(cut, |block| self.function.discard(block));
             }
         } else {
             self.fold(key, window);
@@ -240,10 +238,10 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
     fn fold(&mut self, key: &K, window: Window) {
         let panes = span(key, window.start, window.end);
         let Some((place, mut all)) = self.panes.pop_in(panes.clone()) else { return };
-        while let Some((_, pane)) = self.panes.pop_in(panes.clone()) {
+        self.panes.remove_in(panes, |pane| {
             self.function.merge(&mut all, &pane);
             self.function.discard(pane);
-        }
+        });
         self.panes.insert(place, all);
     }
 

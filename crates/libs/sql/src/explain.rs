@@ -18,6 +18,7 @@ impl Query {
             mode.to_owned() + &list("", self.columns.iter().map(|column| column.name.clone()));
         if let Some(table) = &self.table {
             text += &order(&table.order, &self.plan.columns);
+            text.extend(table.key_order.map(|_| " by the view's key"));
             text.extend(table.limit.map(|limit| format!(" limit={limit}")));
             text.extend((table.offset > 0).then(|| format!(" offset={}", table.offset)));
         }
@@ -36,7 +37,9 @@ impl Query {
         while let Some((plan, depth)) = open.pop() {
             text.extend(["\n", &"  ".repeat(depth), &line(plan)]);
             // A single range without bounds reads the whole view, and is no lookup.
-            if let Step::View(view) = &plan.step
+            if matches!(&plan.step, Step::View(view) if view.lookup.is_some()) {
+                text += " lookup by the join";
+            } else if let Step::View(view) = &plan.step
                 && let Some(input) = views.iter().find(|input| input.id == view.id)
                 && input.ranges != [(Vec::new(), None)]
             {

@@ -2,12 +2,14 @@
 //!
 //! The ranges of a query may contain rows that it does not need, so its filters stay in the plan.
 
+use std::sync::Arc;
+
 use crate::Argument;
 use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
 use crate::engine::encode_values;
 use crate::expr::{Expr, ExprKind, stored_type};
-use crate::plan::{Plan, Step, View};
-use crate::query::Query;
+use crate::plan::{Plan, SortKey, Step, Timing, View};
+use crate::query::{KeyOrder, Query};
 use crate::value::{Column, Type, Value};
 
 /// A further column of a key is not used if that would give more ranges.
@@ -94,7 +96,7 @@ impl StoredView {
     pub(crate) fn plan(&self, name: &str, ends: bool) -> Result<Plan, String> {
         let positions = |key: &Vec<String>| key.iter().map(|name| self.position(name)).collect();
         let key = self.key.as_ref().map(positions).transpose()?;
-        let step = Step::View(View { id: self.id, name: name.into(), key }.into());
+        let step = Step::View(View { id: self.id, name: name.into(), key, lookup: None }.into());
         Ok(Plan { updating: !ends, ..Plan::leaf(step, self.typed()?) })
     }
 }
@@ -108,6 +110,15 @@ pub struct ViewInput {
     pub name: String,
     /// The keys that the query needs, as sorted and disjoint ranges. An end is exclusive; None is unbounded.
     pub ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// Whether the query needs the rows from the last key to the first.
+    pub is_descending: bool,
+}
+
+impl ViewInput {
+    /// Whether the query names values of the key, and no range of them.
+    pub fn is_by_values(&self) -> bool {
+        self.ranges.iter().all(|(start, end)| end.as_ref() == Some(&above(start)))
+    }
 }
 
 /// Ranges of encoded values, without their ends.
@@ -120,7 +131,11 @@ impl Query {
         let mut open = vec![(&self.plan, None)];
         while let Some((plan, condition)) = open.pop() {
             if let Step::View(view) = &plan.step {
-                let ranges = needed(view, &plan.columns, condition);
+                let ranges = if view.lookup.is_some() {
+                    Ranges::new()
+                } else {
+                    needed(view, &plan.columns, condition)
+                };
                 match found.iter_mut().find(|(other, _)| other.id == view.id) {
                     Some((_, known)) => known.extend(ranges),
                     None => found.push((view, ranges)),
@@ -129,13 +144,147 @@ impl Query {
             let condition = if let Step::Filter(own) = &plan.step { Some(own) } else { None };
             open.extend(plan.inputs.iter().rev().map(|input| (input, condition)));
         }
+        let is_descending =
+            self.table.as_ref().is_some_and(|table| table.key_order == Some(KeyOrder::Descending));
         let input = |(view, ranges): (&View, Ranges)| {
             let ranges = merged(ranges).into_iter();
             let ranges = ranges.map(|(start, end)| (start, (end != [ABOVE]).then_some(end)));
-            ViewInput { id: view.id, name: view.name.clone(), ranges: ranges.collect() }
+            ViewInput {
+                id: view.id,
+                name: view.name.clone(),
+                ranges: ranges.collect(),
+                is_descending,
+            }
         };
         found.into_iter().map(input).collect()
     }
+
+    /// Lets a query that ends use the keys of its views, for joins and for its order. The caller must then
+    /// follow [`ViewInput::is_descending`], and call [`Engine::set_view_rows`](crate::Engine::set_view_rows).
+    pub fn use_keys(&mut self) {
+        if self.joins_in_any_order() {
+            choose_lookups(&mut self.plan, &mut 0);
+        }
+        if let Some(table) = &mut self.table {
+            table.key_order = key_order(&self.plan, &table.order);
+        }
+    }
+
+    /// Whether a join looks up the rows of a view.
+    pub fn looks_rows_up(&self) -> bool {
+        self.plan
+            .operators()
+            .any(|plan| matches!(&plan.step, Step::View(view) if view.lookup.is_some()))
+    }
+}
+
+/// A view whose rows are only filtered and projected.
+struct Selected<'a> {
+    view: &'a View,
+    columns: &'a [Column],
+    condition: Option<&'a Expr>,
+    /// For each column of the result, the view's column with the same values.
+    origins: Vec<Option<usize>>,
+}
+
+impl<'a> Selected<'a> {
+    fn of(plan: &'a Plan) -> Option<Self> {
+        Some(match &plan.step {
+            Step::View(view) => {
+                let origins = (0..plan.columns.len()).map(Some).collect();
+                Self { view, columns: &plan.columns, condition: None, origins }
+            }
+            Step::Filter(condition) if matches!(plan.inputs[0].step, Step::View(_)) => {
+                Self { condition: Some(condition), ..Self::of(&plan.inputs[0])? }
+            }
+            Step::Filter(_) => Self::of(&plan.inputs[0])?,
+            Step::Project(exprs) => {
+                let input = Self::of(&plan.inputs[0])?;
+                // All integers have one encoding.
+                let origin = |expr: &Expr| {
+                    let widened = expr.as_widened().filter(|_| expr.ty.is_integer());
+                    input.origins[widened.unwrap_or(expr).as_column()?]
+                };
+                Self { origins: exprs.iter().map(origin).collect(), ..input }
+            }
+            _ => return None,
+        })
+    }
+
+    /// Whether the condition selects some keys.
+    fn is_narrowed(&self) -> bool {
+        needed(self.view, self.columns, self.condition) != [starting_with(Vec::new())]
+    }
+
+    /// Whether the condition allows only one value of a column.
+    fn is_fixed(&self, column: usize) -> bool {
+        let values = self
+            .condition
+            .and_then(|condition| allowed(condition, column, &self.columns[column].ty));
+        matches!(values.as_deref(), Some([(start, end)]) if *end == above(start))
+    }
+}
+
+impl Plan {
+    /// If this side of a join is a view whose rows can be looked up: the view, and the columns of the other
+    /// side that equal the first ones of its key.
+    pub(crate) fn key_lookup(&self, side: usize) -> Option<(&View, Vec<usize>)> {
+        let Step::Join { kind, keys, timing: Timing::Always, .. } = &self.step else { return None };
+        // The result must not have the view's rows without a partner.
+        if kind.pads(1 - side) {
+            return None;
+        }
+        let Selected { view, origins, .. } = Selected::of(&self.inputs[side])?;
+        let key = view.key.as_ref()?;
+        let equal = |column: &usize| {
+            let mut pairs = keys
+                .iter()
+                .map(|&(left, right)| if side == 0 { (left, right) } else { (right, left) });
+            pairs.find_map(|(own, other)| (origins[own] == Some(*column)).then_some(other))
+        };
+        let columns: Vec<_> = key.iter().map_while(equal).collect();
+        // A mark needs one partner, but each lookup of a prefix would read them all.
+        let is_useful = !columns.is_empty() && (!kind.marks() || columns.len() == key.len());
+        is_useful.then_some((view, columns))
+    }
+}
+
+/// Marks the views that joins look up. If both sides can be, one that a condition narrows is read instead.
+fn choose_lookups(plan: &mut Plan, count: &mut usize) {
+    plan.inputs.iter_mut().for_each(|input| choose_lookups(input, count));
+    let sides = [1, 0].into_iter().filter(|&side| plan.key_lookup(side).is_some());
+    let side = sides.min_by_key(|&side| {
+        Selected::of(&plan.inputs[side]).is_some_and(|view| view.is_narrowed())
+    });
+    let Some(side) = side else { return };
+    let mut leaf = &mut plan.inputs[side];
+    while !leaf.inputs.is_empty() {
+        leaf = &mut leaf.inputs[0];
+    }
+    if let Step::View(view) = &mut leaf.step {
+        *count += 1;
+        Arc::make_mut(view).lookup = Some(*count);
+    }
+}
+
+/// The direction in which the keys of a view give this order, if they do.
+fn key_order(plan: &Plan, order: &[SortKey]) -> Option<KeyOrder> {
+    let selected = Selected::of(plan)?;
+    let key = selected.view.key.as_ref()?.iter().filter(|column| !selected.is_fixed(**column));
+    let mut order = order
+        .iter()
+        .filter(|sort| {
+            selected.origins[sort.column].is_none_or(|column| !selected.is_fixed(column))
+        })
+        .peekable();
+    let descending = order.peek()?.descending;
+    // The key is unique, so further sort keys decide nothing. NULL is its lowest value.
+    let fits = order.zip(key).all(|(sort, column)| {
+        selected.origins[sort.column] == Some(*column)
+            && sort.descending == descending
+            && sort.nulls_first != descending
+    });
+    fits.then_some(if descending { KeyOrder::Descending } else { KeyOrder::Ascending })
 }
 
 /// The keys of the rows that can meet a condition: single values of the first columns, then any range.

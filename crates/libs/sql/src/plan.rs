@@ -200,12 +200,14 @@ impl Inequality {
 }
 
 /// A materialized view as an input.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct View {
     pub(crate) id: u64,
     pub(crate) name: String,
     /// None if the key is hidden.
     pub(crate) key: Option<Vec<usize>>,
+    /// Set if a join looks its rows up. The number is unique, so that no other operator gets those rows.
+    pub(crate) lookup: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -35,6 +35,14 @@ pub(crate) struct Table {
     pub(crate) order: Vec<SortKey>,
     pub(crate) offset: u64,
     pub(crate) limit: Option<u64>,
+    /// Set if the rows of a view are read in this order, so that the result needs no sort.
+    pub(crate) key_order: Option<KeyOrder>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyOrder {
+    Ascending,
+    Descending,
 }
 
 impl Query {

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_dataflow::{CheckpointError, Part, State};
+use quorate_dataflow::{Cache, CheckpointError, Part, State};
 use tz::TimeZone;
 
 /// No offset is this large, and no zone changes its offset twice in this time.
@@ -133,7 +133,7 @@ impl Zones {
         let data = pinned.get(&key).ok_or_else(|| {
             format!("unknown time zone {name:?}; use a name such as 'Europe/Berlin', or '+01:00'")
         })?;
-        let rules = TimeZone::from_tz_data(data)
+        let rules = TimeZone::from_tz_data(&data)
             .map_err(|error| format!("cannot read the rules of the time zone {name:?}: {error}"))?;
         Ok(self.parsed.borrow_mut().entry(key).or_insert(Zone::Rules(rules.into())).clone())
     }
@@ -147,6 +147,10 @@ impl Part for Zones {
 
     fn changed_bytes(&self) -> usize {
         self.pinned.borrow().changed_bytes()
+    }
+
+    fn as_cache(&mut self) -> Option<&mut dyn Cache> {
+        self.pinned.get_mut().as_cache()
     }
 
     fn save(&mut self, full: bool, out: &mut Vec<u8>) {

@@ -45,15 +45,16 @@ const SPARE_STATEMENTS: usize = 8;
 /// An operation of this many steps takes about one time slice, so it yields to waiting jobs first.
 const STEPS_PER_SLICE: u64 = 100_000;
 
+/// The caches of all persistent queries take this part of the memory.
+const CACHE_PARTS: usize = 4;
+
 /// The limits of a node's queries.
 #[derive(Clone, Copy, Debug)]
 pub struct SqlLimits {
     /// Statements of clients that run at the same time.
     pub queries_max: usize,
-    /// Bytes of all queries. Interactive ones get at most half.
+    /// Bytes of all queries. Interactive ones get at most half, also one alone.
     pub memory: usize,
-    /// Bytes of one interactive query.
-    pub query_memory: usize,
 }
 
 /// The threads and limits of a node's queries. Clones share them.
@@ -322,19 +323,34 @@ impl Lease {
         }
         let held = Held { tenant: *tenant, kind: *kind, bytes };
         let Some(evicted) = usage.memory.resize(*id, held, limit) else { return false };
-        for (victim, bytes) in evicted {
-            let message = format!(
-                "this node's memory for queries is full ({limit} bytes), and the query's namespace \
-                 holds more than its share: end another of its queries, or raise --sql-memory"
-            );
-            let refusal = refusal(Reason::Overloaded, message).with("limit", limit);
+        for (victim, held) in evicted {
+            let refusal = if held.kind as usize == *kind as usize {
+                let message = format!(
+                    "this node's memory for queries is full ({limit} bytes), and the query's namespace \
+                     holds more than its share: end another of its queries, or raise --sql-memory"
+                );
+                refusal(Reason::Overloaded, message).with("scope", "namespace")
+            } else {
+                let message = format!(
+                    "this node's memory for queries is full ({limit} bytes), and stored queries come \
+                     first: try again, make it a materialized view, or raise --sql-memory"
+                );
+                refusal(Reason::Overloaded, message)
+            };
             let signals = &usage.signals[&victim];
-            signals.shortage.get_or_init(|| (refusal.with("scope", "namespace"), bytes));
+            signals.shortage.get_or_init(|| (refusal.with("limit", limit), held.bytes));
             signals.evicted.cancel();
         }
         self.0.bytes.store(bytes, Relaxed);
         pool.report(&usage);
         true
+    }
+
+    /// The memory in which a persistent query may cache its state, in bytes.
+    #[must_use]
+    pub fn cache_bytes(&self) -> usize {
+        let queries = lock(&self.0.pool.0.usage).queries[QueryKind::Persistent as usize];
+        self.memory_max() / CACHE_PARTS / queries.max(1)
     }
 
     /// The memory for all queries of the node, in bytes.
@@ -359,7 +375,7 @@ mod tests {
     use super::*;
 
     fn pool() -> Pool {
-        let limits = SqlLimits { queries_max: 2, memory: 100, query_memory: 50 };
+        let limits = SqlLimits { queries_max: 2, memory: 100 };
         Pool::start(limits, Metrics::new()).unwrap()
     }
 
@@ -390,7 +406,7 @@ mod tests {
 
     #[test]
     fn a_large_query_cannot_end_a_small_one() {
-        let limits = SqlLimits { queries_max: 2, memory: 512 << 20, query_memory: 256 << 20 };
+        let limits = SqlLimits { queries_max: 2, memory: 512 << 20 };
         let pool = Pool::start(limits, Metrics::new()).unwrap();
         let [large, small] = [(); 2].map(|()| pool.interactive(None, Tenant::UNLIMITED).unwrap());
         large.set_memory(256 << 20).unwrap();
@@ -401,15 +417,16 @@ mod tests {
     }
 
     #[test]
-    fn interactive_queries_leave_half_of_the_memory_to_persistent_ones() {
+    fn interactive_queries_get_at_most_half_of_the_memory_and_yield_it_to_persistent_ones() {
         let pool = pool();
         let [first, second] = [(); 2].map(|()| pool.interactive(None, Tenant::UNLIMITED).unwrap());
         first.set_memory(40).unwrap();
         second.set_memory(11).unwrap_err();
         let persistent = pool.persistent(Tenant::UNLIMITED);
         persistent.set_memory(60).unwrap();
-        assert!(!persistent.try_memory(61));
-        drop(first);
+        first.check().unwrap();
         persistent.set_memory(100).unwrap();
+        assert!(first.check().unwrap_err().message.contains("stored queries come first"));
+        assert!(!persistent.try_memory(101));
     }
 }

@@ -120,7 +120,7 @@ pub fn progress(engine: &Engine, position: u64, caught_up: bool) -> pb::Progress
         skipped: counts.skipped,
         rows: counts.rows,
         caught_up,
-        state_bytes: engine.state_bytes() as u64,
+        state_bytes: engine.stored_bytes().unwrap_or(engine.state_bytes() as u64),
         ..pb::Progress::default()
     }
 }

@@ -23,6 +23,12 @@ impl EventReader {
         Self { selections: query.selections().into(), has_watermark: query.has_watermark() }
     }
 
+    /// The reader for some of its sources.
+    #[must_use]
+    pub fn narrowed(&self, selections: Vec<Selection>) -> Self {
+        Self { selections: selections.into(), ..*self }
+    }
+
     /// What the sources select.
     #[must_use]
     pub fn selections(&self) -> &[Selection] {

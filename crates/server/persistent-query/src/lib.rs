@@ -15,6 +15,7 @@ mod owner;
 mod partitions;
 mod run;
 mod since;
+mod state_rows;
 #[cfg(test)]
 mod tests;
 mod view_changes;

@@ -4,8 +4,6 @@ use quorate_proto::sql::v1::QueryOptions;
 use quorate_sql::{Limits, SqlError, SqlErrorKind};
 use quorate_types::parse_bytes;
 
-/// The highest 'max-state', in bytes: a full checkpoint passes through the log.
-const STATE_BYTES_MAX: u64 = 1 << 30;
 /// The highest 'max-memory', in bytes.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 
@@ -26,7 +24,11 @@ pub(crate) fn parse(
             bytes.ok_or_else(|| wrong(&format!("a size from '1KiB' to '{}GiB'", max >> 30)))
         };
         match (key.as_str(), value.as_str()) {
-            ("max-state", _) => options.max_state_bytes = Some(size(STATE_BYTES_MAX)?),
+            ("max-state", _) => {
+                let message =
+                    "'max-state' no longer exists, because the state is on disk; leave it out";
+                return Err(error_at(sql, key, message.into()));
+            }
             ("max-memory", _) => options.max_memory_bytes = Some(size(MEMORY_BYTES_MAX)?),
             ("on-trimmed", "skip" | "fail") => options.skip_trimmed = Some(value == "skip"),
             ("on-error", "skip" | "fail") => options.skip_invalid = Some(value == "skip"),
@@ -42,16 +44,12 @@ pub(crate) fn parse(
             }
             _ => {
                 let message = format!(
-                    "unknown option '{key}'; expected 'max-state', 'max-memory', 'late-stream', \
-                     'on-error', 'on-trimmed' or 'skip-position'"
+                    "unknown option '{key}'; expected 'max-memory', 'late-stream', 'on-error', \
+                     'on-trimmed' or 'skip-position'"
                 );
                 return Err(error_at(sql, key, message));
             }
         }
-    }
-    if options.max_memory_bytes.is_some_and(|memory| memory < options.max_state_bytes()) {
-        let message = "'max-memory' includes the state; expected at least 'max-state'";
-        return Err(error_at(sql, "max-memory", message.into()));
     }
     Ok(options)
 }
@@ -71,11 +69,7 @@ pub(crate) fn error_at(sql: &str, key: &str, message: String) -> SqlError {
     }
 }
 
-/// The limits of a query. Unless it is set, that of the memory grows with that of the state.
 pub(crate) fn limits(options: &QueryOptions) -> Limits {
-    let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-    let default = Limits::default();
-    let state_bytes = options.max_state_bytes.map_or(default.state_bytes, size);
-    let memory = default.memory_bytes.max(state_bytes.saturating_mul(2));
-    Limits { state_bytes, memory_bytes: options.max_memory_bytes.map_or(memory, size) }
+    let limit = |bytes| Limits { memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX) };
+    options.max_memory_bytes.map_or_else(Limits::default, limit)
 }

@@ -7,16 +7,19 @@ use prost::Message as _;
 
 use crate::view_changes::ViewChanges;
 use quorate_proto::{
-    command::v1::{CommitQuery, ViewChange},
+    command::v1::{CommitQuery, StateChange, ViewChange},
     event::v1::{Event, RecordedEvent},
 };
-use quorate_sql::{Change, ChangeKind, Column, KeyedChange, Row, Value, write_row};
+use quorate_sql::{Change, ChangeKind, Column, KeyedChange, Row, RowChange, Value, write_row};
 use quorate_state_machine::{DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, VIEW_KEY_BYTES_MAX};
 
-/// How much of a commit one log entry holds. A single event may exceed it.
+/// The largest row of state, in bytes. With the rest of a part, it fits into a command.
+const STATE_ROW_BYTES_MAX: usize = 3 << 20;
+
+/// How much of a commit one log entry holds. A single event or row may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySize {
-    /// Bytes of checkpoint and events; from 1 byte to 2 MiB.
+    /// Bytes of state and output; from 1 byte to 2 MiB.
     pub bytes: usize,
     /// Events; from 1 to 1,000.
     pub events: usize,
@@ -28,6 +31,12 @@ impl EntrySize {
     pub const fn rows(self) -> usize {
         self.events * 5 / 2
     }
+
+    /// The changed rows of state. Each costs less than the row of a view, which is read first.
+    #[must_use]
+    pub const fn state_rows(self) -> usize {
+        self.events * 5
+    }
 }
 
 /// Applying such an entry delays other writes by a few milliseconds.
@@ -37,11 +46,10 @@ impl Default for EntrySize {
     }
 }
 
-/// The events and the checkpoint that are not proposed yet.
+/// The output and the state that are not proposed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    state: Bytes,
-    /// The size of the checkpoint's allocation, which its parts share.
+    state: VecDeque<StateChange>,
     state_bytes: usize,
     events: VecDeque<Event>,
     pub(crate) changes: ViewChanges,
@@ -49,11 +57,20 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Completes a commit with its checkpoint.
-    pub(crate) fn set_state(&mut self, checkpoint: Vec<u8>) {
+    /// Completes a commit with the changes of its state. Fails if no entry can hold one.
+    pub(crate) fn set_state(&mut self, rows: Vec<RowChange>) -> Result<(), String> {
         self.changes.seal();
-        self.state_bytes = checkpoint.len();
-        self.state = checkpoint.into_boxed_slice().into();
+        for (key, value) in rows {
+            let change = StateChange { key: key.into(), value: value.map(Bytes::from) };
+            if change.encoded_len() > STATE_ROW_BYTES_MAX {
+                return Err(format!(
+                    "one row, group or session of its state has more than the {STATE_ROW_BYTES_MAX} bytes that are allowed"
+                ));
+            }
+            self.state_bytes += change.encoded_len();
+            self.state.push_back(change);
+        }
+        Ok(())
     }
 
     /// Adds a change of a result without a key. Fails if no event can hold it.
@@ -135,32 +152,41 @@ impl Outbox {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.state_bytes
+            + self.state.len() * size_of::<StateChange>()
             + self.event_bytes
             + self.events.len() * size_of::<Event>()
             + self.changes.memory_bytes()
     }
 
-    /// Whether the outbox fills half an entry, together with a checkpoint of this size. The other
+    /// Whether the outbox fills half an entry, together with state of this size. The other
     /// half is for the effects of the last step, so that a commit rarely needs a second entry.
-    pub(crate) fn is_half_full(&self, size: EntrySize, checkpoint_bytes: usize) -> bool {
+    pub(crate) fn is_half_full(&self, size: EntrySize, state_bytes: usize) -> bool {
         2 * self.events.len() >= size.events
             || 2 * self.changes.rows() >= size.rows()
-            || 2 * (self.event_bytes + self.changes.bytes() + checkpoint_bytes) >= size.bytes
+            || 2 * (self.event_bytes + self.changes.bytes() + state_bytes) >= size.bytes
     }
 
     /// Removes as much as fits into one entry.
     pub(crate) fn take_part(&mut self, size: EntrySize) -> CommitQuery {
-        let state = self.state.split_to(self.state.len().min(size.bytes));
-        let mut bytes = state.len();
+        let mut state = Vec::new();
+        let mut bytes = 0;
+        while bytes < size.bytes
+            && state.len() < size.state_rows()
+            && let Some(change) = self.state.pop_front()
+        {
+            bytes += change.encoded_len();
+            self.state_bytes -= change.encoded_len();
+            state.push(change);
+        }
         let mut events = Vec::new();
         while bytes < size.bytes
             && events.len() < size.events
             && let Some(event) = self.events.pop_front()
         {
             bytes += event.encoded_len();
+            self.event_bytes -= event.encoded_len();
             events.push(event);
         }
-        self.event_bytes -= bytes - state.len();
         let (changes, log) = self.changes.take(size.rows(), size.bytes.saturating_sub(bytes));
         if self.is_empty() {
             // Releases the memory of a large commit.

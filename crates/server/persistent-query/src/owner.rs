@@ -1,9 +1,11 @@
-//! The owner of a persistent query: loads its checkpoints, processes events, and commits.
+//! The owner of a persistent query: processes events over its stored state, and commits.
 //!
 //! The owner never looks at the outcome of a proposal. It proposes the same command until the state
 //! shows the next sequence number or another epoch, which covers refusals and unknown outcomes
-//! alike. After an error it loads the last checkpoint again, commits the results of the steps
+//! alike. After an error it starts again at its last commit, commits the results of the steps
 //! before the failing one, and pauses the query.
+
+use std::sync::Arc;
 
 use crate::{
     batch::{Batch, ViewReader},
@@ -11,6 +13,7 @@ use crate::{
     events::EventReader,
     outbox::EntrySize,
     run::{Failure, Run},
+    state_rows::StateRows,
 };
 use quorate_proto::command::v1::{CommitQuery, PauseQuery, command::Op};
 use quorate_sql::{Counts, Pace, SEMANTICS};
@@ -53,6 +56,8 @@ pub struct Owner {
     of: Assignment,
     size: EntrySize,
     run: Option<Run>,
+    state: Arc<StateRows>,
+    cache_bytes: usize,
     /// The command that the state does not show yet.
     proposed: Option<CommitQuery>,
     /// While parts of a commit are left: what only its last part has. It is empty while the first
@@ -70,6 +75,8 @@ impl Owner {
     #[must_use]
     pub fn new(of: Assignment, size: EntrySize) -> Self {
         Self {
+            state: Arc::new(StateRows::new(of.id)),
+            cache_bytes: 0,
             of,
             size,
             run: None,
@@ -86,6 +93,11 @@ impl Owner {
     #[must_use]
     pub fn paced(self, pace: Pace) -> Self {
         Self { pace, ..self }
+    }
+
+    /// Sets how many bytes of unchanged state stay in memory from the next step on; at first none.
+    pub const fn set_cache_bytes(&mut self, bytes: usize) {
+        self.cache_bytes = bytes;
     }
 
     /// Does a bounded amount of work. `view` is never older than in the last call, or than the one
@@ -111,25 +123,45 @@ impl Owner {
             self.run = None;
             return Ok(OwnerStep::Propose(Self::pause(&self.of, &failure.reason, 0)));
         }
+        let had_staged = self.has_staged;
+        self.state.open(view);
+        let step = self.work(now, view, &row);
+        if let Err(error) = self.state.close() {
+            // The run has missed rows of its state. The next one starts at the last commit, unless parts
+            // are staged: only another epoch discards those.
+            self.run = None;
+            self.committing = None;
+            self.has_staged = had_staged;
+            self.failure = had_staged.then(|| Failure {
+                after: Failure::AT_LAST_COMMIT,
+                reason: format!(
+                    "its state could not be read during a large step: {error}; resume it"
+                ),
+            });
+            return Err(error);
+        }
+        step
+    }
+
+    /// Processes some input, and begins a commit if that is due.
+    fn work(&mut self, now: Instant, view: &View, row: &QueryRow) -> Result<OwnerStep, StoreError> {
         let Some(run) = &mut self.run else {
-            self.plan(view, &row)?;
+            self.plan(view, row)?;
             return Ok(OwnerStep::Continue);
         };
+        if run.has_imported() {
+            self.commit(row);
+            return Ok(OwnerStep::Continue);
+        }
+        run.engine.evict(self.cache_bytes);
         let last = self.failure.as_ref().map(|failure| failure.after);
-        let worked = match run.loading {
-            Some(_) => run.load(view)?,
-            None => run.process(self.size, last),
-        };
-        if let Err(mut failure) = worked {
+        if let Err(mut failure) = run.process(self.size, last) {
             // The changes of a view can fail without a later position.
             if last.is_some_and(|last| failure.after >= last) {
                 failure.after = Failure::AT_LAST_COMMIT;
             }
             self.run = None;
             self.failure = Some(failure);
-            return Ok(OwnerStep::Continue);
-        }
-        if run.loading.is_some() {
             return Ok(OwnerStep::Continue);
         }
         if run.must_stage(self.size) {
@@ -141,17 +173,24 @@ impl Owner {
         run.update_omissions();
         let must_commit = self.has_staged
             || last == Some(run.position)
-            || (has_changes(run, &row) && run.is_full(self.size));
-        let interval = commit_interval(&self.of, run, &row, view, must_commit)?;
+            || (has_changes(run, row) && run.is_full(self.size));
+        let interval = commit_interval(&self.of, run, row, view, must_commit)?;
         let until = interval.map(|interval| self.committed_at.map_or(now, |at| at.after(interval)));
         if until.is_some_and(|due| due <= now) {
-            self.committing = Some(run.checkpoint(&row, self.size));
-            self.has_staged = false;
+            self.commit(row);
         } else if run.batch.is_none() {
             let after = run.open.unwrap_or(run.position);
             return Ok(OwnerStep::Read { after, until, from_feed: after >= row.created_after });
         }
         Ok(OwnerStep::Continue)
+    }
+
+    fn commit(&mut self, row: &QueryRow) {
+        match self.run.as_mut().map(|run| run.commit(row)).transpose() {
+            Ok(last_part) => self.committing = last_part,
+            Err(failure) => self.failure = Some(failure),
+        }
+        self.has_staged = false;
     }
 
     /// Takes the events that [`OwnerStep::Read`] has asked for.
@@ -182,13 +221,13 @@ impl Owner {
         self.run.as_ref().is_some_and(|run| run.engine.follows_log_time())
     }
 
-    /// What the query has done since its first event; `None` until its checkpoints are loaded.
+    /// What the query has done since its first event; `None` while it has no engine.
     #[must_use]
     pub fn counts(&self) -> Option<Counts> {
-        self.run.as_ref().filter(|run| run.loading.is_none()).map(|run| run.engine.counts())
+        self.run.as_ref().map(|run| run.engine.counts())
     }
 
-    /// The approximate size of the state and of the current commit, in bytes.
+    /// The approximate size of the cached state and of the current commit, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.run.as_ref().map_or(0, |run| run.memory_bytes() + run.engine.plan_bytes())
@@ -242,8 +281,11 @@ impl Owner {
         match Definitions::read(view)?.paced(self.pace.clone()).into_query(definition) {
             Ok(query) => {
                 let is_filling = view.view_state(self.of.id)?.is_some_and(|state| !state.is_ready);
-                self.run =
-                    Some(Run::new(self.of.clone(), query, row, is_filling, self.pace.clone()));
+                let mut run = Run::new(self.of.clone(), query, row, is_filling, self.pace.clone());
+                match run.attach(view, self.state.clone())? {
+                    Ok(()) => self.run = Some(run),
+                    Err(failure) => self.failure = Some(failure),
+                }
             }
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");

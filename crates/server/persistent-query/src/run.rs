@@ -3,6 +3,8 @@
 //! It commits only between two steps. A query that writes a stream takes the first copy of its views as one
 //! step, because their rows never existed in part. So does a view whose declared key is checked.
 
+use std::sync::Arc;
+
 use crate::{
     batch::{Batch, Item, ViewReader, ViewUpdate},
     convert,
@@ -14,17 +16,12 @@ use quorate_proto::{
     command::v1::CommitQuery,
     sql::v1::{Omissions, QueryOptions},
 };
-use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
+use quorate_sql::{Backend, Engine, Pace, Pushed, Query, RunError};
 use quorate_state_machine::{Assignment, QueryRow, SKIPPED_POSITIONS_KEPT, StoredEvent, View};
 use quorate_store::StoreError;
 
 /// The maximum number of items that one call processes.
 const ITEMS_PER_CALL: usize = 512;
-
-/// A call loads checkpoints until it has this many bytes.
-const LOADED_BYTES_PER_CALL: usize = 1 << 20;
-/// Loading this many checkpoints costs as much as loading one more entry's worth of bytes.
-const CHECKPOINTS_PER_ENTRY: usize = 128;
 
 /// The output of a step is staged once it takes the memory of this many entries.
 const STAGED_ENTRIES: usize = 8;
@@ -74,10 +71,8 @@ pub(crate) struct Run {
     pub(crate) is_drained: bool,
     /// The unprocessed rest of the current batch.
     pub(crate) batch: Option<Batch>,
-    /// Where the next checkpoint to load is; `None` once all are loaded.
-    pub(crate) loading: Option<u64>,
-    /// How many checkpoints a new owner would load.
-    checkpoints: usize,
+    /// The keys of the checkpoints of release 0.2 that it has loaded, and that its first commit deletes.
+    imported: Vec<Vec<u8>>,
     /// Whether the query has committed or paused. Until then, it starts with the oldest retained
     /// event, and misses nothing.
     has_started: bool,
@@ -119,32 +114,42 @@ impl Run {
             caught_up: false,
             is_drained: false,
             batch: None,
-            loading: Some(0),
-            checkpoints: 0,
+            imported: Vec::new(),
             has_started: row.has_started,
             options: row.options,
             of,
         }
     }
 
-    /// Loads the next checkpoints. After a failure the run is unusable.
-    pub(crate) fn load(&mut self, view: &View) -> Result<Result<(), Failure>, StoreError> {
-        let mut bytes = 0;
-        while bytes < LOADED_BYTES_PER_CALL
-            && let Some(from) = self.loading
-        {
-            // If this read fails, the next step repeats it.
-            let found = view.query_checkpoint(self.of.id, from)?;
-            self.loading = None;
-            let Some((checkpoint, next)) = found else { break };
-            if let Err(error) = self.engine.restore(&checkpoint) {
+    /// Continues with the stored state. After a failure the run is unusable.
+    pub(crate) fn attach(
+        &mut self,
+        view: &View,
+        rows: Arc<dyn Backend>,
+    ) -> Result<Result<(), Failure>, StoreError> {
+        // The restore of a backup of release 0.2 leaves checkpoints. Their keys are their number and
+        // that of their part, and so begin with a zero, unlike those of the engine.
+        let mut parts = view.query_state_rows(self.of.id, &[0], &[1], false).peekable();
+        let mut checkpoint = Vec::new();
+        while let Some((key, data)) = parts.next().transpose()? {
+            checkpoint.extend_from_slice(&data);
+            let continues =
+                matches!(parts.peek(), Some(Ok((next, _))) if next.get(..8) == key.get(..8));
+            self.imported.push(key.into());
+            if let Some(Err(error)) = parts.next_if(Result::is_err) {
+                return Err(error);
+            }
+            if !continues && let Err(error) = self.engine.import(&core::mem::take(&mut checkpoint))
+            {
                 return Ok(Err(self.failure(&error)));
             }
-            bytes += checkpoint.len() + LOADED_BYTES_PER_CALL / CHECKPOINTS_PER_ENTRY;
-            self.checkpoints += 1;
-            self.loading = Some(next);
         }
-        Ok(Ok(()))
+        Ok(self.engine.attach(&rows).map_err(|error| self.failure(&error)))
+    }
+
+    /// Whether its whole state is still to be committed.
+    pub(crate) const fn has_imported(&self) -> bool {
+        !self.imported.is_empty()
     }
 
     /// Takes the next batch, unless events before it are missing or the query is ahead of the time. The
@@ -181,7 +186,11 @@ impl Run {
                 self.resume_statement()
             );
             return Err(Failure {
-                after: if self.can_commit() { self.position } else { Failure::AT_LAST_COMMIT },
+                after: if self.is_between_steps() {
+                    self.position
+                } else {
+                    Failure::AT_LAST_COMMIT
+                },
                 reason,
             });
         }
@@ -196,7 +205,11 @@ impl Run {
                 self.resume_statement()
             );
             return Err(Failure {
-                after: if self.can_commit() { self.position } else { Failure::AT_LAST_COMMIT },
+                after: if self.is_between_steps() {
+                    self.position
+                } else {
+                    Failure::AT_LAST_COMMIT
+                },
                 reason,
             });
         }
@@ -252,6 +265,7 @@ impl Run {
                 break;
             }
             if self.open.is_none()
+                && self.engine.follows_log_time()
                 && let Some(next) = next
             {
                 // What time changes now comes after all earlier writes.
@@ -380,9 +394,13 @@ impl Run {
         Ok(())
     }
 
-    /// Whether the run is between two steps.
+    const fn is_between_steps(&self) -> bool {
+        self.open.is_none() && !self.is_copying
+    }
+
+    /// Whether the run is between two steps, and not within an instant of time.
     pub(crate) fn can_commit(&self) -> bool {
-        self.open.is_none() && !self.is_copying && !self.engine.is_sliding()
+        self.is_between_steps() && !self.engine.is_sliding()
     }
 
     fn end_step(&mut self, step: u64) -> Result<(), Failure> {
@@ -441,7 +459,7 @@ impl Run {
         let is_open = self.engine.has_open_windows();
         let slowest = if is_open { self.engine.slowest_partition() } else { None };
         self.omissions.open_windows = is_open;
-        slowest.unwrap_or_default().clone_into(&mut self.omissions.slowest_partition);
+        self.omissions.slowest_partition = slowest.as_deref().unwrap_or_default().to_owned();
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -456,42 +474,43 @@ impl Run {
 
     /// Whether enough for one entry has accumulated.
     pub(crate) fn is_full(&self, size: EntrySize) -> bool {
-        // A checkpoint is several times smaller than its entries are in memory.
-        !self.is_copying && self.outbox.is_half_full(size, self.engine.changed_bytes() / 4)
+        let changed = self.engine.changed_bytes();
+        // The rows of the state are several times smaller than its entries are in memory.
+        let is_full = self.outbox.is_half_full(size, changed / 4)
+            || changed > limits(&self.options).memory_bytes / 4;
+        is_full && !self.is_copying
     }
 
-    /// Adds a checkpoint to the outbox, and returns what only the last part of the commit has. Full
-    /// checkpoints are written once the chain has outgrown the state, so their cost is proportional to
-    /// that of the changes.
-    pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> CommitQuery {
+    /// Adds the changed state to the outbox, and returns what only the last part of the commit has.
+    pub(crate) fn commit(&mut self, row: &QueryRow) -> Result<CommitQuery, Failure> {
         self.is_filling &= self.views.is_partial() || self.position < row.created_after;
-
-        let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
-        let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;
-        self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
-        self.outbox.set_state(self.engine.checkpoint(full));
+        let mut state = self.engine.flush();
+        state.extend(self.imported.drain(..).map(|key| (key, None)));
+        self.outbox.set_state(state).map_err(|what| Failure {
+            after: Failure::AT_LAST_COMMIT,
+            ..self.unfit(self.position, &what)
+        })?;
         let mut progress = convert::progress(&self.engine, self.position, self.caught_up);
         progress.log_time =
             if self.of.is_view() { convert::timestamp(self.log_time) } else { None };
-        CommitQuery {
+        Ok(CommitQuery {
             progress: Some(progress),
-            full,
             cursors: self.views.cursors().to_vec(),
             partial: self.views.is_partial(),
             omissions: Some(self.omissions.clone()),
             recovered_at: self.recovered_at,
             ..CommitQuery::default()
-        }
+        })
     }
 
     /// Describes an error. Only an event that is itself at fault gets the advice to skip it.
     fn failure(&self, error: &RunError) -> Failure {
         let resume = self.resume_statement();
         let join = self.query.keyless_join().map(|join| join + "; ").unwrap_or_default();
-        let raise = |option| format!("{join}to raise the limit, run {resume} ('{option}' = '...')");
         let advice = match error {
-            RunError::StateLimit { .. } => raise("max-state"),
-            RunError::MemoryLimit { .. } | RunError::WorkLimit { .. } => raise("max-memory"),
+            RunError::MemoryLimit { .. } | RunError::WorkLimit { .. } => {
+                format!("{join}to raise the limit, run {resume} ('max-memory' = '...')")
+            }
             RunError::InvalidEvent { position, .. } => format!(
                 "to skip all such events, resume with ('on-error' = 'skip'); to skip this one, run \
                  {resume} ('skip-position' = '{position}')"
@@ -503,7 +522,9 @@ impl Run {
                 "guard the expression, as with NULLIF(divisor, 0) or TRY_CAST: {}",
                 self.recreate_advice("the corrected")
             ),
-            RunError::Interrupted | RunError::Checkpoint(_) => self.recreate_advice("the same"),
+            RunError::Interrupted | RunError::ForeignState | RunError::Unreadable => {
+                self.recreate_advice("the same")
+            }
         };
         self.before_this_step(format!("{:.300}; {advice}", error.to_string()))
     }

@@ -193,18 +193,41 @@ fn a_window_larger_than_an_entry_is_emitted_once_wherever_its_owner_crashes() {
 
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
-fn checkpoints_stay_proportional_to_a_state_that_is_larger_than_an_entry() {
+fn a_state_that_is_larger_than_an_entry_is_committed_in_parts_and_stored_once() {
     let select = "SELECT n FROM t GROUP BY n, REPEAT('x', 100000 + n) HAVING COUNT(*) = 10";
     let mut node = Node::new("", select);
     for round in 1..=10 {
         node.append("in", 0..10);
         assert_eq!(node.output().len(), if round == 10 { 10 } else { 0 });
-        let status = node.status();
-        assert!(status.checkpoint_bytes < 4 * status.progress.unwrap().state_bytes);
+        // A group's text is in its key and in its row.
+        assert!((2_000_000..2_500_000).contains(&node.status().progress.unwrap().state_bytes));
         node.restart();
     }
-    assert!(node.commits.iter().all(|part| part.state.len() <= EntrySize::default().bytes));
+    // A part may exceed the size by its last row.
+    let bytes_max = EntrySize::default().bytes + 150_000;
+    assert!(node.commits.iter().all(|part| prost::Message::encoded_len(part) <= bytes_max));
     assert!(node.commits.iter().any(|part| part.progress.is_none()));
+}
+
+#[test]
+fn a_state_outgrows_the_memory_and_a_new_owner_loads_none_of_it() {
+    const KEYS: u64 = 10_000;
+    let select = "SELECT n FROM t GROUP BY n HAVING COUNT(*) = 2";
+    let mut node = Node::new("WITH ('max-memory' = '1MiB')", select);
+    let memory = |node: &Node| node.owner.as_ref().unwrap().memory_bytes();
+    node.owner.as_mut().unwrap().set_cache_bytes(100_000);
+    for first in (0..KEYS).step_by(500) {
+        node.append("in", first..first + 500);
+        assert!(node.output().is_empty());
+        assert!(memory(&node) < 150_000, "{} bytes", memory(&node));
+    }
+    node.restart();
+    node.commits.clear();
+    node.append("in", [7, KEYS - 1, KEYS]);
+    assert_eq!(node.output(), [7, KEYS - 1]);
+    assert!(memory(&node) < 20_000, "{} bytes", memory(&node));
+    let written: usize = node.commits.iter().map(|part| part.state.len()).sum();
+    assert!(written <= 5, "three groups and the header have changed, not {written} rows");
 }
 
 #[test]
@@ -246,16 +269,13 @@ fn a_result_that_no_event_can_hold_pauses_the_query() {
 }
 
 #[test]
-fn a_query_pauses_at_its_limits_and_continues_with_higher_ones() {
-    for limit in ["state", "memory"] {
-        let mut node =
-            Node::new(&format!("WITH ('max-{limit}' = '8KiB')"), "SELECT DISTINCT n FROM t");
-        node.append_each("in", 0..1_000);
-        assert!((1..1_000).contains(&node.output().len()));
-        assert!(node.status().progress.unwrap().state_bytes <= 8_192);
-        node.follow_advice(&format!("the {limit} of the query exceeds its limit of 8192 bytes"));
-        assert_eq!(node.output(), Vec::from_iter(0..1_000));
-    }
+fn a_step_beyond_the_memory_pauses_the_query_until_the_limit_is_higher() {
+    let mut node = Node::new("WITH ('max-memory' = '8KiB')", "SELECT DISTINCT n FROM t");
+    node.append_each("in", 0..200);
+    node.append("in", 200..1_000);
+    assert_eq!(node.output(), Vec::from_iter(0..200));
+    node.follow_advice("the memory of the query exceeds its limit of 8192 bytes");
+    assert_eq!(node.output(), Vec::from_iter(0..1_000));
 }
 
 #[test]
@@ -318,12 +338,12 @@ fn a_restored_query_has_no_owner_and_continues_with_its_state() {
 fn a_wrong_option_is_refused_with_its_place() {
     let mut node = Node::new("", "SELECT n FROM t");
     for (option, message) in [
-        ("'max-stat' = '1MiB'", "unknown option 'max-stat'; expected 'max-state'"),
-        ("'max-state' = '2GiB'", "'max-state' is '2GiB'; expected a size from '1KiB' to '1GiB'"),
+        ("'max-mem' = '1MiB'", "unknown option 'max-mem'; expected 'max-memory'"),
+        ("'max-memory' = '5GiB'", "'max-memory' is '5GiB'; expected a size from '1KiB' to '4GiB'"),
         ("'on-trimmed' = 'yes'", "'on-trimmed' is 'yes'; expected 'fail' or 'skip'"),
         ("'skip-position' = '-1'", "'skip-position' is '-1'; expected the position"),
         ("'on-error' = 'yes'", "'on-error' is 'yes'; expected 'fail' or 'skip'"),
-        ("'max-memory' = '1MiB', 'max-state' = '2MiB'", "'max-memory' includes the state"),
+        ("'max-state' = '2MiB'", "'max-state' no longer exists"),
         ("'late-stream' = 'x'", "only CREATE QUERY"),
     ] {
         let refusal = node.sql(&format!("RESUME QUERY q\nWITH ({option})")).unwrap_err();
@@ -429,11 +449,12 @@ fn on_error_of_a_query_overrides_its_source_and_all_skipped_events_are_counted()
 }
 
 #[test]
-fn a_checkpoint_counts_as_memory_until_its_last_part_is_taken() {
+fn the_state_of_a_commit_counts_as_memory_until_its_last_part_is_taken() {
     let mut outbox = outbox::Outbox::default();
-    outbox.set_state(vec![0; 30]);
-    for bytes in [30, 30, 0] {
+    outbox.set_state((0..3).map(|key| (vec![key], Some(vec![0; 1_000]))).collect()).unwrap();
+    for rows in [2, 1, 0] {
         outbox.take_part(EntrySize { bytes: 10, events: 1 });
-        assert_eq!(outbox.memory_bytes(), bytes);
+        assert_eq!(outbox.memory_bytes() / 1_000, rows);
     }
+    assert!(outbox.set_state(vec![(vec![1], Some(vec![0; 4 << 20]))]).is_err());
 }

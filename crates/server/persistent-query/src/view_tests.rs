@@ -492,7 +492,7 @@ fn a_repair_of_log_time_pauses_the_views_that_followed_it_and_their_replacements
     assert!(node.state("sums").log_time_ms <= node.h.now_ms - DAY_MS);
     node.sql(recent).unwrap();
     node.run();
-    // The next owner continues from a checkpoint.
+    // The next owner continues from the stored state.
     node.session = 0;
     node.append(1, 8);
     node.run();

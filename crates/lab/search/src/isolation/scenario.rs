@@ -24,7 +24,7 @@ use quorate_proto::{
     auth::v1::{Access, CreateRoleRequest, CreateTokenRequest, CreateUserRequest, Grant, Kind},
     command::v1::{
         Actor, AssignQueries, Command, CommitQuery, CreateDefinition, Outcome, PutBatch,
-        QueryStreams, command::Op,
+        QueryStreams, StateChange, command::Op,
     },
     event::v1::{
         AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, SetPrefixLimitsRequest,
@@ -105,7 +105,7 @@ impl Scenario {
         self.work()?;
         self.cluster.rest(61_000)?;
         let first = self.cluster.len();
-        // The quota of the second hostile tenant refuses this checkpoint.
+        // The quota of the second hostile tenant refuses this state.
         self.cluster.require(Some(actors[2]), create_query(&format!("{}/large", HOSTILE[1])))?;
         self.cluster.require(None, commit_query(self.cluster.len(), 0, 40_000))?;
         self.harass()?;
@@ -421,10 +421,9 @@ fn commit_query(query_id: u64, sequence: u64, state_bytes: usize) -> Op {
         query_id,
         epoch: query_id,
         sequence,
-        state: vec![0; state_bytes].into(),
+        state: vec![StateChange { key: "k".into(), value: Some(vec![0; state_bytes].into()) }],
         events: vec![event()],
         progress: Some(Progress { rows: sequence + 1, ..Progress::default() }),
-        full: true,
         ..CommitQuery::default()
     }
     .into()

@@ -23,6 +23,7 @@ use crate::plan::Step;
 use crate::query;
 use crate::rewrite::order::reorder;
 use crate::rewrite::roles::UNLIMITED;
+use crate::rewrite::simplify::simplify;
 use crate::source::Origin;
 
 /// Queries, views and joins in parentheses inside each other.
@@ -109,6 +110,9 @@ impl<'a> Binder<'a> {
         let columns = relation.columns();
         let titles = relation.names.into_iter().map(|name| name.title).collect();
         let mut plan = relation.plan;
+        if !continuous {
+            simplify(&mut plan);
+        }
         reorder(&mut plan);
         let plan = plan.complete();
         self.budget.charge(&plan, query.span)?;
@@ -260,7 +264,7 @@ impl<'a> Binder<'a> {
             let Query { order, offset, limit, .. } = query;
             let table = |mut selected: Selected| {
                 let order = std::mem::take(&mut selected.order);
-                (selected, query::Table { order, offset: *offset, limit: *limit })
+                (selected, query::Table { order, offset: *offset, limit: *limit, key_order: None })
             };
             let bound = match &query.terms[..] {
                 [(_, Term::Query(inner), _)]

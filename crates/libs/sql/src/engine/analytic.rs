@@ -4,6 +4,7 @@
 //! its partition before and after, and emits the rows that differ. With a limit on the rank, only the
 //! first rows are visited, and the others are kept only if a retraction could bring them back.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::{Bound, Range};
 
@@ -30,8 +31,8 @@ pub(super) struct Analytic {
 
 /// A row with its place among the others of its partition.
 struct Placed<'a> {
-    key: &'a Key,
-    row: &'a Row,
+    key: Cow<'a, Key>,
+    row: Cow<'a, Row>,
     /// The number of its group of peers, from 0, and the first row of that group.
     group: usize,
     first: usize,
@@ -56,7 +57,9 @@ impl Analytic {
         for (index, (key, row)) in self.rows.range(&partition.start..&partition.end).enumerate() {
             out.handle(key.weight())?;
             let (group, first) = match placed.last() {
-                Some(last) if ties(last.row, row, &self.ranking.order) => (last.group, last.first),
+                Some(last) if ties(&last.row, &row, &self.ranking.order) => {
+                    (last.group, last.first)
+                }
                 last => (last.map_or(0, |last| last.group + 1), index),
             };
             let rank = if self.calls[0] == OverCall::DenseRank { group } else { first };
@@ -115,13 +118,13 @@ impl Analytic {
             while !self.aggregates.is_empty() && frame.start < rows.len() {
                 if start.is_some_and(|start| lies(frame.start, start).is_lt()) {
                     if !frame.is_empty() {
-                        aggregates.retract(&mut group, rows[frame.start].row);
+                        aggregates.retract(&mut group, &rows[frame.start].row);
                     }
                     frame = frame.start + 1..frame.end.max(frame.start + 1);
                 } else if frame.end < rows.len()
                     && end.is_none_or(|end| lies(frame.end, end).is_le())
                 {
-                    aggregates.add(&mut group, rows[frame.end].row);
+                    aggregates.add(&mut group, &rows[frame.end].row);
                     frame.end += 1;
                 } else {
                     break;
@@ -146,7 +149,7 @@ impl Analytic {
                 _ => evaluate(call, &rows, index),
             });
             let entry: (Key, Row) =
-                (placed.key.clone(), placed.row.iter().cloned().chain(values).collect());
+                (Key::clone(&placed.key), placed.row.iter().cloned().chain(values).collect());
             out.reserve(entry.weight())?;
             out.bytes += entry.weight();
             computed.push(entry);
@@ -238,7 +241,7 @@ impl Stage for Analytic {
             && !self.ranking.retracts
         {
             let beyond = (Bound::Excluded(last), Bound::Excluded(&partition.end));
-            while self.rows.pop_in(beyond).is_some() {}
+            self.rows.remove_in(beyond, drop);
         }
         emit_differences(old, new, out)
     }
@@ -248,12 +251,12 @@ impl Stage for Analytic {
         let Some((_, row)) = closed.and_then(|closed| self.rows.range(..closed).next()) else {
             return Ok(Some(time));
         };
-        let partition = self.writer.of(row, &self.ranking.partition).range();
+        let partition = self.writer.of(&row, &self.ranking.partition).range();
         for entry in self.compute(&partition, false, out)? {
             let row = release(entry, out);
             out.push(Change::insert(row))?;
         }
-        while self.rows.pop_in(&partition.start..&partition.end).is_some() {}
+        self.rows.remove_in(partition, drop);
         Ok(None)
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! Some calls need all values of a group: DISTINCT, percentiles and collections always, and MIN, MAX,
 //! FIRST_VALUE and LAST_VALUE if rows can be retracted. Each such value is an entry of its own, so that a
-//! checkpoint has only those that changed.
+//! commit has only those that changed.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
-use std::{cell, cmp::Ordering};
+use std::{borrow::Cow, cell, cmp::Ordering};
 
 use quorate_dataflow::{Aggregate, Part, Retract, State, Weigh};
 use serde::{Deserialize, Serialize};
@@ -198,16 +198,20 @@ impl Calls {
     /// Removes the earliest equal entry, which is the one that leaves a sliding frame.
     fn dequeue(&mut self, id: i64, index: usize, item: &Value) {
         let range = self.position(id, index, item).range();
-        let found = self.entries(range).find(|(_, (_, other))| other == item);
-        if let Some(key) = found.map(|(key, _)| key.clone()) {
+        let found = self.entries(range, false).find(|(_, entry)| entry.1 == *item);
+        if let Some(key) = found.map(|(key, _)| key.into_owned()) {
             self.values.remove(&key);
         }
     }
 
-    fn entries(&self, range: Range<Key>) -> impl DoubleEndedIterator<Item = (&Key, &Cell)> {
-        let count =
-            |(_, (_, value)): &(_, &Cell)| self.searched.update(|n| n + steps(value.weight()));
-        self.values.range(range).inspect(count)
+    fn entries(
+        &self,
+        range: Range<Key>,
+        backwards: bool,
+    ) -> impl Iterator<Item = (Cow<'_, Key>, Cow<'_, Cell>)> {
+        let entries =
+            if backwards { self.values.range_back(range) } else { self.values.range(range) };
+        entries.inspect(|(_, entry)| self.searched.update(|n| n + steps(entry.1.weight())))
     }
 
     /// The result of a call that is computed from all its values.
@@ -215,27 +219,25 @@ impl Calls {
         let call = &self.calls[index].0;
         let mut writer = KeyWriter::default();
         let range = writer.int(id).int(index as i64).range();
-        let entries = || self.entries(range.clone()).map(|(_, entry)| entry);
-        let counted =
-            || entries().map(|(count, value)| (if call.distinct { 1 } else { *count }, value));
-        let mut ordered = entries().map(|(_, item)| items(item)[0].clone());
+        let entries = |backwards| self.entries(range.clone(), backwards).map(|(_, entry)| entry);
+        let counted = |backwards| {
+            entries(backwards)
+                .map(|entry| (if call.distinct { 1 } else { entry.0 }, entry.1.clone()))
+        };
+        let ordered = |backwards| entries(backwards).map(|entry| items(&entry.1)[0].clone());
         let list: Vec<_> = match call.function {
-            Aggregation::First { .. } => return ordered.next().unwrap_or_default(),
-            Aggregation::Last { .. } => return ordered.next_back().unwrap_or_default(),
+            Aggregation::First { .. } => return ordered(false).next().unwrap_or_default(),
+            Aggregation::Last { .. } => return ordered(true).next().unwrap_or_default(),
             Aggregation::Percentile { fraction, discrete, descending } => {
-                let total = counted().map(|(count, _)| count).sum();
-                return if descending {
-                    moments::percentile(counted().rev(), total, fraction, discrete)
-                } else {
-                    moments::percentile(counted(), total, fraction, discrete)
-                };
+                let total = counted(false).map(|(count, _)| count).sum();
+                return moments::percentile(counted(descending), total, fraction, discrete);
             }
-            Aggregation::Collect => counted()
-                .map(|(count, value)| Value::List([value.clone(), Value::Int(count)].into()))
+            Aggregation::Collect => counted(false)
+                .map(|(count, value)| Value::List([value, Value::Int(count)].into()))
                 .collect(),
             _ => {
                 let mut seen = BTreeSet::new();
-                ordered
+                ordered(false)
                     .filter(|value| {
                         !call.distinct || seen.insert(writer.start().value(value).key())
                     })
@@ -264,11 +266,11 @@ impl Calls {
             self.values.remove(&self.writer.key());
             include(call, cell, value, -1);
             if is_extreme(call) && cell.1 == *value {
+                let rest = self.writer.start().int(group.id).int(index as i64).range();
+                let is_min = call.function == Aggregation::Min;
                 let mut rest =
-                    self.values.range(self.writer.start().int(group.id).int(index as i64).range());
-                let next =
-                    if call.function == Aggregation::Min { rest.next() } else { rest.next_back() };
-                cell.1 = next.map_or(Value::Null, |(_, (_, value))| value.clone());
+                    if is_min { self.values.range(rest) } else { self.values.range_back(rest) };
+                cell.1 = rest.next().map_or(Value::Null, |(_, entry)| entry.1.clone());
             }
         }
     }
@@ -414,8 +416,8 @@ impl Aggregate<Row> for Calls {
                 loop {
                     let next = self.values.range((rest.0.as_ref(), rest.1.as_ref())).next();
                     let Some((key, entry)) = next else { break };
-                    let (count, value) = entry.clone();
-                    rest.0 = Bound::Excluded(key.clone());
+                    let (count, value) = entry.into_owned();
+                    rest.0 = Bound::Excluded(key.into_owned());
                     if !self.spend(steps(value.weight()) + u64::from(is_ordered) * COPY_STEPS) {
                         return;
                     } else if is_ordered {
@@ -464,8 +466,7 @@ impl Aggregate<Row> for Calls {
 
     fn discard(&mut self, group: Group) {
         if self.keeps_values {
-            let all = self.writer.start().int(group.id).range();
-            while self.values.pop_in(&all.start..&all.end).is_some() {}
+            self.values.remove_in(self.writer.start().int(group.id).range(), drop);
         }
     }
 

@@ -10,6 +10,7 @@ use super::failures::OnFailure;
 use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
+use super::pairing::{LEFT, Pairing, RIGHT};
 use super::pattern::Recognizer;
 use super::rows::{SetOperation, Settle, Stamping, Unnest, Upsert};
 use super::scan::{Reads, Scan};
@@ -23,7 +24,7 @@ use crate::query::Query;
 use crate::source::{Field, Origin};
 use crate::value::{MapKind, Row, Type};
 
-/// The version of what operators store in checkpoints.
+/// The version of what operators store.
 const FORMAT: u64 = 1;
 
 /// How a projection gets one of its values.
@@ -44,6 +45,25 @@ pub(super) enum Work {
     Stage(Box<dyn Stage>),
 }
 
+/// Where a source or view is among the passes of a query that ends.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Input {
+    Unread,
+    Current,
+    Ended,
+}
+
+/// How a join finds the partners of a row in a view.
+pub(super) struct Lookup {
+    pub(super) view_id: u64,
+    /// The view's node, and its side of the join.
+    pub(super) node: usize,
+    pub(super) side: usize,
+    /// The columns of the other side that equal the first columns of the view's key.
+    pub(super) columns: Vec<usize>,
+    pub(super) is_whole_key: bool,
+}
+
 pub(super) struct Node {
     pub(super) work: Work,
     /// The nodes whose smallest watermark is that of the input.
@@ -54,6 +74,10 @@ pub(super) struct Node {
     /// repeated, because only then can the keys be far larger than the row.
     pub(super) copied: Vec<Vec<usize>>,
     pub(super) on_failure: OnFailure,
+    pub(super) input: Input,
+    /// Whether it is a regular join in a query that retracts nothing.
+    pub(super) joins_final_rows: bool,
+    pub(super) lookup: Option<Arc<Lookup>>,
     pub(super) input_watermark: Time,
     pub(super) watermark: Time,
 }
@@ -66,10 +90,16 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
         _ => false,
     };
     let deferred = query.table.is_some() && !query.plan.operators().any(needs_changes);
-    let mut builder = Builder { nodes: Vec::new(), built: Vec::new(), deferred };
+    let mut builder = Builder {
+        nodes: Vec::new(),
+        built: Vec::new(),
+        deferred,
+        only_inserts: query.joins_in_any_order(),
+    };
     let root = builder.add(&query.plan, false);
     if let Some(table) = &query.table
-        && (query.plan.updating || !table.order.is_empty())
+        && table.key_order.is_none()
+        && (!table.order.is_empty() || (query.plan.updating && !builder.only_inserts))
     {
         let sort = TopN::new(Ranking {
             partition: Vec::new(),
@@ -101,10 +131,12 @@ struct Builder<'a> {
     built: Vec<(&'a Plan, Vec<usize>)>,
     /// Whether only the final result is needed, so that updating operators can wait for the end.
     deferred: bool,
+    /// Whether upserts wait too, so that no operator retracts a row.
+    only_inserts: bool,
 }
 
 impl<'a> Builder<'a> {
-    /// A hash of the columns and inputs of all nodes, by which a checkpoint of another plan is refused.
+    /// A hash of the columns and inputs of all nodes, by which the state of another plan is refused.
     fn layout_hash(&self) -> u64 {
         let mut layout = String::new();
         for (plan, inputs) in &self.built {
@@ -142,9 +174,28 @@ impl<'a> Builder<'a> {
                 // These joins follow the watermark of their left input alone.
                 node.clocks.truncate(1)
             }
+            (Step::Join { .. }, _) if self.only_inserts => {
+                node.joins_final_rows = true;
+                self.nodes[index].lookup = self.lookup(plan, index);
+            }
+            (Step::View(view), _) if view.lookup.is_some() => node.input = Input::Ended,
             _ => {}
         }
         index
+    }
+
+    /// How the join with this index looks rows up, if it does.
+    fn lookup(&self, join: &Plan, index: usize) -> Option<Arc<Lookup>> {
+        [LEFT, RIGHT].into_iter().find_map(|side| {
+            let (view, columns) =
+                join.key_lookup(side).filter(|(view, _)| view.lookup.is_some())?;
+            let mut node = self.built[index].1[side];
+            while let [input] = self.built[node].1[..] {
+                node = input;
+            }
+            let is_whole_key = view.key.as_ref().is_some_and(|key| key.len() == columns.len());
+            Some(Arc::new(Lookup { view_id: view.id, node, side, columns, is_whole_key }))
+        })
     }
 
     fn connect(&mut self, work: Work, inputs: &[usize], mut copied: Vec<Vec<usize>>) {
@@ -165,6 +216,9 @@ impl<'a> Builder<'a> {
             readers: Vec::new(),
             copied,
             on_failure: OnFailure::Stop,
+            input: Input::Unread,
+            joins_final_rows: false,
+            lookup: None,
             input_watermark: Time::MIN,
             watermark: Time::MIN,
         });
@@ -193,6 +247,7 @@ impl<'a> Builder<'a> {
     /// Whether the running operator can retract rows.
     fn retracts(&self, plan: &Plan) -> bool {
         match plan.step {
+            _ if self.only_inserts => false,
             Step::Aggregate { .. } | Step::TopN { .. } if self.deferred => false,
             Step::Analytic { .. } | Step::SetOperation { .. } if self.deferred => false,
             Step::Filter(_) | Step::Project(_) => self.retracts(&plan.inputs[0]),
@@ -250,7 +305,7 @@ impl<'a> Builder<'a> {
             Step::Union => return Work::Union,
             Step::LogTime => return Work::LogTime,
             Step::Upsert { key, is_primary, content } => {
-                Box::new(Upsert::new(key, *is_primary, content))
+                Box::new(Upsert::new(key, *is_primary, content, self.only_inserts))
             }
             Step::Stamp(stamp) => Box::new(Stamping::new(*stamp, self.retracts(&plan.inputs[0]))),
             Step::Settle { .. } => Box::new(Settle::new(self.retracts(&plan.inputs[0]))),
@@ -296,7 +351,10 @@ impl<'a> Builder<'a> {
                 }))
             }
             Step::Join { kind, keys, condition, timing } => {
-                join(&plan.inputs, *kind, keys, condition.clone(), *timing, deferred)
+                let pairing = Pairing::new(&plan.inputs, *kind, keys, condition.clone());
+                let updating =
+                    [LEFT, RIGHT].map(|side| plan.inputs[side].updating && !self.only_inserts);
+                join(pairing, *timing, updating, deferred)
             }
             Step::LocalTime { time, zone } => {
                 Box::new(group::LocalTime { time: *time, zone: zone.clone() })

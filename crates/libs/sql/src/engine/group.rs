@@ -28,7 +28,7 @@ pub(super) struct Grouping {
     /// Without keys: the result if the input is empty at its end.
     empty: Option<Row>,
     /// Which row the readers have: `NO_ROW`, `EMPTY_ROW` or `ACTUAL_ROW`. It is a number because
-    /// checkpoints store it as one. None unless `empty` is also the result before the end.
+    /// the stored state has it as one. None unless `empty` is also the result before the end.
     emitted: Option<u64>,
     writer: KeyWriter,
 }

@@ -2,23 +2,35 @@
 
 use crate::value::Row;
 
-/// What a query may use. The defaults are 64 MiB and 128 MiB.
+/// What a query may use. The default is 128 MiB.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The bytes of the operators' state in memory.
-    pub state_bytes: usize,
-    /// The bytes of the state, of rows in flight, and of output that was not taken. It also limits the
-    /// work on one event, to a step for every 8 bytes and at least 2²⁰. A step handles one small row.
+    /// The bytes of the state, of rows in flight, and of output that was not taken. With a backend, only
+    /// the state that has changed since the last flush counts. It also limits the work on one event, to
+    /// a step for every 8 bytes and at least 2²⁰. A step handles one small row.
     pub memory_bytes: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { state_bytes: 64 << 20, memory_bytes: 128 << 20 }
+        Self { memory_bytes: 128 << 20 }
     }
 }
 
-/// What a query has done since its first event. Checkpoints include it.
+/// The rows of materialized views at one moment, for the joins that look them up.
+pub trait ViewRows: Send + Sync {
+    /// Passes the JSON of each row whose key begins with `prefix` to `visit`, until that returns false.
+    /// If it `is_whole_key`, there is at most one. Returns false if the rows cannot be read.
+    fn look_up(
+        &self,
+        id: u64,
+        prefix: &[u8],
+        is_whole_key: bool,
+        visit: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> bool;
+}
+
+/// What a query has done since its first event. Its stored state includes that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The events that a source selected, including late and skipped ones.
@@ -55,15 +67,9 @@ pub enum Pushed {
     Skipped(String),
 }
 
-/// Why a query cannot continue. The engine is then unusable; start again from a checkpoint.
+/// Why a query cannot continue. The engine is then unusable; start again from the last flush.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
-    /// The state is too large.
-    #[error("the state of the query exceeds its limit of {limit} bytes")]
-    StateLimit {
-        /// [`Limits::state_bytes`].
-        limit: usize,
-    },
     /// The state and the results together are too large.
     #[error("the memory of the query exceeds its limit of {limit} bytes")]
     MemoryLimit {
@@ -98,7 +104,10 @@ pub enum RunError {
     /// The caller's [`Pace`](crate::Pace) has ended the work.
     #[error("the query was interrupted")]
     Interrupted,
-    /// A checkpoint cannot be loaded.
-    #[error("cannot load the checkpoint: {0}")]
-    Checkpoint(String),
+    /// The stored state belongs to another plan or format.
+    #[error("the stored state belongs to another query, or to another version")]
+    ForeignState,
+    /// A read of the state or of a view's rows has failed. Their provider has the cause.
+    #[error("a stored row cannot be read")]
+    Unreadable,
 }

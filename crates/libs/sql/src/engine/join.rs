@@ -3,6 +3,8 @@
 //! With bounds in time, the watermark deletes the rows that can find no further partner. Joins with the
 //! latest values are the operators of `quorate-dataflow`.
 
+use std::ops::Bound;
+
 use quorate_dataflow::{
     AsOfJoin, Change, ChangeKind, END, LatestJoin, Operator, Part, Record, Side, State, Stateful,
     Time, Weigh,
@@ -12,24 +14,22 @@ use super::key::Key;
 use super::pairing::{LEFT, Pairing, RIGHT};
 use super::semijoin::{Marking, Probing};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
-use crate::expr::Expr;
-use crate::plan::{JoinKind, Plan, Timing};
+use crate::plan::Timing;
 use crate::value::Row;
 
-/// If `deferred`, only the final result is needed.
+/// A row meets at most this many partners before their pairs are passed on.
+const PAGE_PARTNERS: usize = 1_024;
+
+/// `updating` tells which inputs retract rows. If `deferred`, only the final result is needed.
 pub(super) fn join(
-    inputs: &[Plan],
-    kind: JoinKind,
-    keys: &[(usize, usize)],
-    condition: Option<Expr>,
+    pairing: Pairing,
     timing: Timing,
+    updating: [bool; 2],
     deferred: bool,
 ) -> Box<dyn Stage> {
-    let pairing = Pairing::new(inputs, kind, keys, condition);
     let (times, lower, upper, windows) = match timing {
         Timing::Always => {
-            let updating = [LEFT, RIGHT].map(|side| inputs[side].updating);
-            if kind.marks() {
+            if pairing.kind.marks() {
                 return Box::new(Marking::new(pairing, updating, deferred));
             }
             return Box::new(Regular {
@@ -38,6 +38,7 @@ pub(super) fn join(
                 deferred,
                 arrivals: 0,
                 rows: Default::default(),
+                paused: None,
             });
         }
         Timing::Recorded => return Box::new(Probing::new(pairing)),
@@ -62,7 +63,7 @@ pub(super) fn join(
     })
 }
 
-/// A join without bounds in time. It keeps all rows.
+/// A join without bounds in time. It keeps each row, unless the other input has ended.
 struct Regular {
     pairing: Pairing,
     updating: [bool; 2],
@@ -73,23 +74,38 @@ struct Regular {
     /// By key, then by content if rows can be retracted, then by arrival. On an outer side, the number
     /// is that of the row's partners.
     rows: [State<Key, (Row, i64)>; 2],
+    /// The probe that has further pages.
+    paused: Option<Probe>,
 }
 
-impl Stage for Regular {
-    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        let side = port.side;
-        let other = 1 - port.side;
-        let Change { kind, row } = change;
-        if self.pairing.has_null_key(side, &row) {
-            return self.pairing.alone(side, kind, &row, out);
-        }
-        let mut partners = 0;
+/// A change that meets the rows of the other side.
+struct Probe {
+    port: Port,
+    change: Change<Row>,
+    partners: i64,
+    /// The last row that it has met, after its first page.
+    after: Option<Key>,
+}
+
+impl Regular {
+    /// Pairs a change with one page of the other side.
+    fn probe(&mut self, mut probe: Probe, out: &mut Out) -> Result<(), Stop> {
+        let side = probe.port.side;
+        let other = 1 - side;
+        let kind = probe.change.kind;
+        let row = &probe.change.row;
+        let equal = self.pairing.key(side, row).range();
+        let start = probe.after.take().map_or(Bound::Included(equal.start), Bound::Excluded);
         let mut touched = Vec::new();
-        for (key, (candidate, others)) in
-            self.rows[other].range(self.pairing.key(side, &row).range())
+        for (number, (key, entry)) in
+            (1..=PAGE_PARTNERS).zip(self.rows[other].range((start, Bound::Excluded(equal.end))))
         {
-            let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
-            partners += 1;
+            if number == PAGE_PARTNERS {
+                probe.after = Some(Key::clone(&key));
+            }
+            let (candidate, others) = &*entry;
+            let Some(pair) = self.pairing.pair(side, row, candidate, out)? else { continue };
+            probe.partners += 1;
             // The first partner replaces the candidate's padded row, which returns with the last
             // one gone.
             if !self.deferred && kind.adds() && *others == 0 {
@@ -100,31 +116,59 @@ impl Stage for Regular {
                 self.pairing.alone(other, ChangeKind::Insert, candidate, out)?;
             }
             if self.pairing.outer[other] {
-                touched.push(key.clone());
+                touched.push(key.into_owned());
             }
         }
         count_partner(&mut self.rows[other], touched, if kind.adds() { 1 } else { -1 });
-        if !self.deferred && partners == 0 {
+        if probe.after.is_none() {
+            return self.complete(probe, out);
+        }
+        self.paused = Some(probe);
+        out.has_next_page = true;
+        Ok(())
+    }
+
+    /// Keeps or removes the row of a probe that has met all its partners.
+    fn complete(&mut self, probe: Probe, out: &mut Out) -> Result<(), Stop> {
+        let Probe { port, change: Change { kind, row }, partners, .. } = probe;
+        let side = port.side;
+        if partners == 0 && (!self.deferred || port.other_has_ended) {
             self.pairing.alone(side, kind, &row, out)?;
         }
-        // The writer still holds the row's join key from the probe above.
-        let writer = &mut self.pairing.writer;
+        // The writer still holds the row's join key from the probe.
         if self.updating[side] {
-            writer.values(&row);
+            self.pairing.writer.values(&row);
         }
-        if kind.adds() {
+        if !kind.adds() {
+            self.rows[side].pop_in(self.pairing.writer.range());
+        } else if !port.other_has_ended {
             self.arrivals += 1;
-            self.rows[side].insert(writer.int(self.arrivals).key(), (row, partners));
-        } else {
-            self.rows[side].pop_in(writer.range());
+            self.rows[side].insert(self.pairing.writer.int(self.arrivals).key(), (row, partners));
         }
         Ok(())
+    }
+}
+
+impl Stage for Regular {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        if self.pairing.has_null_key(port.side, &change.row) {
+            return self.pairing.alone(port.side, change.kind, &change.row, out);
+        }
+        self.probe(Probe { port, change, partners: 0, after: None }, out)
+    }
+
+    fn next_page(&mut self, out: &mut Out) -> Result<(), Stop> {
+        self.paused.take().map_or(Ok(()), |probe| self.probe(probe, out))
+    }
+
+    fn forget(&mut self, side: usize) {
+        self.rows[side].remove_in(.., drop);
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         for side in [LEFT, RIGHT] {
             let is_due = self.deferred && time == END && self.pairing.outer[side];
-            if let Some((_, (row, partners))) = self.rows[side].pop_if(|_| is_due) {
+            if is_due && let Some((_, (row, partners))) = self.rows[side].pop_if(|_| true) {
                 if partners == 0 {
                     self.pairing.alone(side, ChangeKind::Insert, &row, out)?;
                 }
@@ -169,8 +213,7 @@ struct Bounded {
 
 impl Stage for Bounded {
     fn awaits_watermark(&self) -> bool {
-        let has_single =
-            |side: usize| self.rows[side].range(..).any(|(_, (_, partners))| *partners == 0);
+        let has_single = |side: usize| self.rows[side].may_have(|(_, partners)| *partners == 0);
         [LEFT, RIGHT].into_iter().any(|side| self.pairing.outer[side] && has_single(side))
     }
 
@@ -201,7 +244,8 @@ impl Stage for Bounded {
         let mut partners = 0;
         let mut touched = Vec::new();
         let marks = self.pairing.kind.marks();
-        for (key, (candidate, others)) in self.rows[other].range(start..end) {
+        for (key, entry) in self.rows[other].range(start..end) {
+            let (candidate, others) = &*entry;
             if marks {
                 if !self.pairing.meets(side, &row, candidate, out)? {
                     continue;
@@ -212,14 +256,14 @@ impl Stage for Bounded {
                 if side == LEFT {
                     return Ok(());
                 }
-                touched.push(key.clone());
+                touched.push(key.into_owned());
                 continue;
             }
             let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
             partners += 1;
             out.push(Change::insert(pair))?;
             if self.pairing.outer[other] && *others == 0 {
-                touched.push(key.clone());
+                touched.push(key.into_owned());
             }
         }
         if marks {

@@ -1,14 +1,14 @@
 //! Values in the state: as keys that sort like the values, and their size and serialised form.
 //!
 //! The encoding of a value is never a prefix of another of the same type, so keys can be concatenated,
-//! and inverting the bytes reverses the order. Checkpoints contain both forms; a change needs a new
+//! and inverting the bytes reverses the order. Stored state contains both forms; a change needs a new
 //! `FORMAT`. The rows of materialized views are stored by such keys, permanently.
 
-use std::{borrow::Cow, cmp::Ordering, ops::Range};
+use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range};
 
 use ethnum::I256;
 use quorate_dataflow::Weigh;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Visitor};
 
 use crate::decimal::{Decimal, MAX_PRECISION};
 use crate::plan::SortKey;
@@ -30,7 +30,35 @@ pub(super) struct Key {
     /// The first `HEAD_BYTES`, padded with zeros. The words are big-endian, so they sort like the bytes.
     head: (u64, u64, u64),
     /// The remaining bytes, if there are any.
-    tail: Option<Box<[u8]>>,
+    tail: Option<Tail>,
+}
+
+/// It is serialised as bytes, which takes half as much in a row's key as a sequence of numbers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Tail(Box<[u8]>);
+
+impl Serialize for Tail {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Tail {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Bytes;
+        impl Visitor<'_> for Bytes {
+            type Value = Tail;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("bytes")
+            }
+
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Tail, E> {
+                Ok(Tail(bytes.into()))
+            }
+        }
+        deserializer.deserialize_bytes(Bytes)
+    }
 }
 
 impl Ord for Key {
@@ -52,7 +80,7 @@ impl PartialOrd for Key {
 
 impl Weigh for Key {
     fn heap_bytes(&self) -> usize {
-        self.tail.as_ref().map_or(0, |tail| tail.len())
+        self.tail.as_ref().map_or(0, |tail| tail.0.len())
     }
 
     fn size_on_64_bits() -> usize {
@@ -153,7 +181,7 @@ impl KeyWriter {
         let (words, _) = self.0[..HEAD_BYTES].as_chunks();
         let head = [0, 1, 2].map(|word| u64::from_be_bytes(words[word])).into();
         self.0.truncate(length);
-        let tail = if length > HEAD_BYTES { Some(self.0[HEAD_BYTES..].into()) } else { None };
+        let tail = if length > HEAD_BYTES { Some(Tail(self.0[HEAD_BYTES..].into())) } else { None };
         Key { head, tail }
     }
 
@@ -232,7 +260,7 @@ enum Stored<'a> {
     WideSum(i128, i128, u8),
 }
 
-/// The form in checkpoints. For JSON, use `write_row`.
+/// The form in stored state. For JSON, use `write_row`.
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {

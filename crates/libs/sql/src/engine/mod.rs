@@ -25,10 +25,10 @@ mod semijoin;
 mod slide;
 mod stage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod top;
 
-pub use interface::{Counts, KeyedChange, Limits, Pushed, RunError};
+pub use interface::{Counts, KeyedChange, Limits, Pushed, RunError, ViewRows};
 pub use key::encode_key;
 pub(crate) use key::encode_values;
 pub use run::Engine;

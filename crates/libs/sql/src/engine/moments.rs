@@ -133,8 +133,8 @@ fn square_root(number: I256) -> I256 {
 }
 
 /// PERCENTILE_DISC or PERCENTILE_CONT (SQL:2016 part 2, 10.9) of sorted values with their counts.
-pub(super) fn percentile<'a>(
-    values: impl Iterator<Item = (i64, &'a Value)>,
+pub(super) fn percentile(
+    values: impl Iterator<Item = (i64, Value)>,
     total: i64,
     fraction: f64,
     discrete: bool,
@@ -146,17 +146,17 @@ pub(super) fn percentile<'a>(
     });
     if discrete {
         let found = ends.find(|(end, _)| end / total as f64 >= fraction);
-        return found.map_or(Value::Null, |(_, value)| value.clone());
+        return found.map_or(Value::Null, |(_, value)| value);
     }
     let position = fraction * (total - 1) as f64;
     match ends.find(|(end, _)| *end > position.floor()) {
-        Some((end, &Value::Double(from))) if end <= position.ceil() => {
-            let Some((_, &Value::Double(to))) = ends.next() else { return Value::Double(from) };
+        Some((end, Value::Double(from))) if end <= position.ceil() => {
+            let Some((_, Value::Double(to))) = ends.next() else { return Value::Double(from) };
             let weight = position.fract();
             Value::Double(
                 ((1.0 - weight) * from + weight * to).clamp(from.min(to), from.max(to)) + 0.0,
             )
         }
-        found => found.map_or(Value::Null, |(_, value)| value.clone()),
+        found => found.map_or(Value::Null, |(_, value)| value),
     }
 }

@@ -103,19 +103,19 @@ impl Over {
     /// Retracts the rows that are outside of the frame of the next row.
     fn shrink_frame(&mut self, partition: &mut Partition, out: &mut Out) -> Result<(), Stop> {
         while partition.framed < partition.next {
-            let oldest = self
-                .rows
-                .get(&(partition.id, partition.framed))
-                .expect("the frame's rows are kept");
+            let oldest =
+                self.rows.get(&(partition.id, partition.framed)).ok_or(Stop::Unreadable)?;
             let outside = match self.frame {
                 Frame::Rows(length) => Some(partition.next - partition.framed) > length,
-                Frame::Range(length) => Some(partition.time - time_of(oldest, self.time)?) > length,
+                Frame::Range(length) => {
+                    Some(partition.time - time_of(&oldest, self.time)?) > length
+                }
             };
             if !outside {
                 break;
             }
             out.handle(oldest.weight())?;
-            self.aggregates.retract(&mut partition.frame, oldest);
+            self.aggregates.retract(&mut partition.frame, &oldest);
             partition.framed += 1;
         }
         Ok(())
@@ -157,6 +157,7 @@ impl Over {
             let mut results = results.iter().cloned();
             let before = if self.lag > 0 { partition.next.checked_sub(1) } else { None };
             let before = before.and_then(|number| self.rows.get(&(partition.id, number)));
+            let before = before.as_deref();
             let tied = before.filter(|before| {
                 before[self.time] == row[self.time] && ties(before, &row, &self.ties)
             });
@@ -188,7 +189,7 @@ impl Over {
         while partition.emitted + held < partition.next {
             let number = partition.emitted;
             let at = |number| self.rows.get(&(partition.id, number));
-            let mut row = at(number).expect("a row is kept until it is emitted").clone();
+            let mut row = at(number).ok_or(Stop::Unreadable)?.into_owned();
             for (result, call) in row.iter_mut().rev().zip(self.calls.iter().rev()) {
                 let (other, column, default) = match call {
                     OverCall::Lag { column, offset, default } => {
@@ -199,7 +200,8 @@ impl Over {
                     }
                     _ => continue,
                 };
-                *result = other.and_then(at).map_or(default, |other| &other[*column]).clone();
+                *result =
+                    other.and_then(at).as_ref().map_or(default, |other| &other[*column]).clone();
             }
             out.push(Change::insert(row))?;
             partition.emitted += 1;
@@ -208,7 +210,7 @@ impl Over {
     }
 
     fn forget(&mut self, id: u64, before: u64) {
-        while self.rows.pop_in((id, 0)..(id, before)).is_some() {}
+        self.rows.remove_in((id, 0)..(id, before), drop);
     }
 
     /// Takes a partition that no further row will need.

@@ -38,16 +38,20 @@ pub(super) struct PartitionWatermarks {
 }
 
 impl PartitionWatermarks {
-    /// Sets the partitions that exist. One that was deleted no longer counts.
+    /// Sets the partitions that exist. One that was deleted no longer counts, and one that was created
+    /// again has no time yet.
     pub(super) fn set(&mut self, mut partitions: Vec<Partition>) {
         let existing = BTreeMap::from_iter(
             partitions.iter().map(|partition| (&*partition.stream, partition.created_after)),
         );
-        let known =
-            self.marks.range(..).map(|(stream, mark)| (Arc::clone(stream), mark.created_after));
-        for (stream, created_after) in Vec::from_iter(known) {
-            if *stream != *OTHER_STREAMS && existing.get(&*stream) != Some(&created_after) {
-                self.marks.remove(&stream);
+        let known = self.marks.range(..).map(|(stream, mark)| (stream.into_owned(), *mark));
+        for (stream, mark) in Vec::from_iter(known) {
+            match existing.get(&*stream) {
+                None if *stream != *OTHER_STREAMS => _ = self.marks.remove(&stream),
+                Some(&created_after) if created_after != mark.created_after => {
+                    self.marks.insert(stream, Mark { watermark: Time::MIN, created_after, ..mark });
+                }
+                _ => {}
             }
         }
         partitions.retain(|partition| self.marks.get(&partition.stream.as_str().into()).is_none());
@@ -66,17 +70,21 @@ impl PartitionWatermarks {
             return;
         }
         let stream = Arc::from(if event.topic.is_some() { event.stream } else { OTHER_STREAMS });
-        let before = self.marks.get(&stream).copied().unwrap_or(unused);
+        let before = self.marks.get(&stream).map_or(unused, |mark| *mark);
         let watermark = watermark.max(before.watermark);
         self.marks.insert(stream, Mark { watermark, quiet_since: log_time, ..before });
     }
 
     /// The least watermark of the partitions that are not idle, with its stream.
-    pub(super) fn least(&self, log_time: Time, idle_timeout: Option<i64>) -> Option<(Time, &str)> {
+    pub(super) fn least(
+        &self,
+        log_time: Time,
+        idle_timeout: Option<i64>,
+    ) -> Option<(Time, Arc<str>)> {
         let active = self.marks.range(..).filter(|(_, mark)| {
             idle_timeout.is_none_or(|timeout| log_time.saturating_sub(mark.quiet_since) < timeout)
         });
-        let marks = active.map(|(stream, mark)| (mark.watermark, &**stream));
-        marks.min_by_key(|(watermark, _)| *watermark)
+        let (stream, mark) = active.min_by_key(|(_, mark)| mark.watermark)?;
+        Some((mark.watermark, stream.into_owned()))
     }
 }

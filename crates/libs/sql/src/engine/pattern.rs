@@ -223,7 +223,7 @@ impl Stage for Recognizer {
 
     fn watermark(&mut self, watermark: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         // Each call handles the earliest deadline, row or partition; `None` asks for another call.
-        let next_row_time = self.waiting.range(..).next().map_or(END, |((time, ..), _)| *time);
+        let next_row_time = self.waiting.range(..).next().map_or(END, |(key, _)| key.0);
         if let Some(((deadline, key), ())) =
             self.deadlines.pop_if(|(deadline, _)| *deadline <= next_row_time.min(watermark))
         {

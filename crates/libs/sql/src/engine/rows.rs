@@ -144,6 +144,8 @@ pub(super) struct Upsert {
     key: Vec<usize>,
     is_primary: bool,
     content: Vec<usize>,
+    /// Whether only the final rows are emitted.
+    deferred: bool,
     /// Each row with its copies: a query may add the new row of a key before it retracts an equal one.
     keyed: State<Key, (Row, i64)>,
     unkeyed: Bag,
@@ -151,8 +153,14 @@ pub(super) struct Upsert {
 }
 
 impl Upsert {
-    pub(super) fn new(key: &[usize], is_primary: bool, content: &[usize]) -> Self {
-        Self { key: key.to_vec(), is_primary, content: content.to_vec(), ..Self::default() }
+    pub(super) fn new(key: &[usize], is_primary: bool, content: &[usize], deferred: bool) -> Self {
+        Self {
+            key: key.to_vec(),
+            is_primary,
+            content: content.to_vec(),
+            deferred,
+            ..Self::default()
+        }
     }
 
     /// Adds a row regardless of its key, or removes one with equal content.
@@ -160,10 +168,17 @@ impl Upsert {
         let content: Row = self.content.iter().map(|&at| row[at].clone()).collect();
         if kind.adds() {
             self.unkeyed.add(&content, row.clone());
-            return out.push(Change::insert(row));
+            return self.emit(None, Some(row), out);
         }
         let removed = self.unkeyed.remove(&content);
-        removed.map_or(Ok(()), |row| out.push(Change { kind: ChangeKind::Delete, row }))
+        self.emit(removed, None, out)
+    }
+
+    fn emit(&self, old: Option<Row>, new: Option<Row>, out: &mut Out) -> Result<(), Stop> {
+        if self.deferred {
+            return Ok(());
+        }
+        Change::between(old, new).try_for_each(|change| out.push(change))
     }
 }
 
@@ -196,8 +211,20 @@ impl Stage for Upsert {
         if let Some(new) = &new {
             self.keyed.insert(key, new.clone());
         }
-        Change::between(old.map(|(row, _)| row), new.map(|(row, _)| row))
-            .try_for_each(|change| out.push(change))
+        self.emit(old.map(|(row, _)| row), new.map(|(row, _)| row), out)
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        if !self.deferred || time < END {
+            return Ok(Some(time));
+        }
+        // The last event is not the cause if an expression fails for one of these rows.
+        out.failures.position = 0;
+        let keyed = self.keyed.pop_if(|_| true).map(|(_, (row, _))| row);
+        match keyed.or_else(|| self.unkeyed.rows.pop_if(|_| true).map(|(_, row)| row)) {
+            Some(row) => out.push(Change::insert(row)).map(|()| None),
+            None => Ok(Some(END)),
+        }
     }
 }
 

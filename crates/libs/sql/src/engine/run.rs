@@ -3,26 +3,27 @@
 //! A row travels depth first to the output. Then watermarks advance from the sources on, so an operator
 //! has all rows of its inputs before it sees their watermark. Between two calls nothing is in flight.
 
-use std::{collections::VecDeque, fmt, mem::take};
+use std::{collections::VecDeque, fmt, mem::take, sync::Arc};
 
 use quorate_dataflow::{Change, END, Part as _, State, Time, Weigh};
 
 use self::net::{StepChanges, Weighed};
 use super::failures::{Failures, OnFailure};
-use super::graph::{self, Node, Projected, Work};
-use super::interface::{Counts, Limits, Pushed, RunError};
+use super::graph::{self, Input, Node, Projected, Work};
+use super::interface::{Counts, Limits, Pushed, RunError, ViewRows};
 use super::scan::Unread;
 use super::stage::{Out, Port, Stop};
 use crate::decode::Event;
 use crate::pace::Pace;
+use crate::passes::Pass;
 use crate::plan::{Plan, Step};
 use crate::query::Query;
 use crate::source::Partition;
 use crate::value::{Row, Value};
 
-mod checkpoints;
 mod net;
 mod steps;
+mod stored;
 mod timers;
 mod totals;
 mod views;
@@ -77,6 +78,11 @@ pub struct Engine {
     output: VecDeque<Weighed>,
     state_bytes: usize,
     changed_bytes: usize,
+    /// With a backend: the size of the state there, as of the last flush.
+    stored_bytes: Option<u64>,
+    /// Whether a large step may be published in parts, because its changes are staged anyway.
+    splits_steps: bool,
+    view_rows: Option<Arc<dyn ViewRows>>,
     /// The value of `out.work` when the state was measured.
     measured: u64,
     /// Whether watermarks are advancing.
@@ -96,7 +102,7 @@ enum Mode {
     Materialized,
 }
 
-/// What a checkpoint contains.
+/// What a flush stores.
 struct Saved {
     nodes: Vec<Node>,
     counts: Counts,
@@ -175,6 +181,10 @@ impl Engine {
             output: VecDeque::new(),
             state_bytes: 0,
             changed_bytes: 0,
+            stored_bytes: None,
+            // Between two events, only a declared key can have two rows.
+            splits_steps: query.is_materialized && !query.key_is_declared,
+            view_rows: None,
             measured: 0,
             propagating: false,
             skip_invalid: None,
@@ -308,6 +318,33 @@ impl Engine {
         Ok(())
     }
 
+    /// Begins one of [`Query::passes`]: ends the inputs of the earlier ones, and takes only its events.
+    ///
+    /// # Errors
+    /// If an expression fails, or a limit is exceeded.
+    pub fn begin_pass(&mut self, pass: &Pass) -> Result<(), RunError> {
+        self.advance(Time::MIN)?;
+        self.scans.clear();
+        for (index, node) in self.saved.nodes.iter_mut().enumerate() {
+            let is_read = match &node.work {
+                Work::Scan(scan) => pass.selections.contains(&scan.source.selection),
+                Work::View(view, _) => {
+                    view.lookup.is_none() && pass.views.iter().any(|input| input.id == view.id)
+                }
+                _ => false,
+            };
+            if is_read && matches!(node.work, Work::Scan(_)) {
+                self.scans.push(index);
+            }
+            node.input = match node.input {
+                Input::Unread if is_read => Input::Current,
+                Input::Unread => Input::Unread,
+                Input::Current | Input::Ended => Input::Ended,
+            };
+        }
+        self.propagate(false).map_err(|stop| self.error(stop))
+    }
+
     /// Ends the input: closes all windows, and gives the final rows of a query that is not continuous.
     ///
     /// # Errors
@@ -316,6 +353,7 @@ impl Engine {
         // Starts the query if no event has, without passing any time.
         self.advance(Time::MIN)?;
         self.propagate(true).map_err(|stop| self.error(stop))?;
+        self.view_rows = None;
         self.check_failures()?;
         self.end_step()
     }
@@ -350,7 +388,7 @@ impl Engine {
     }
 
     /// The stream of the partition that holds the watermark furthest back, if one is behind the others.
-    pub fn slowest_partition(&self) -> Option<&str> {
+    pub fn slowest_partition(&self) -> Option<Arc<str>> {
         let slowest = self.saved.nodes.iter().filter_map(|node| match &node.work {
             Work::Scan(scan) => scan.slowest_partition(self.saved.log_time),
             _ => None,
@@ -358,12 +396,17 @@ impl Engine {
         slowest.min().map(|(_, stream)| stream).filter(|stream| !stream.is_empty())
     }
 
-    /// What counts against [`Limits::state_bytes`].
+    /// The size of the state in memory, in bytes.
     pub const fn state_bytes(&self) -> usize {
         self.state_bytes
     }
 
-    /// What counts against [`Limits::memory_bytes`].
+    /// The size of the state in its backend as of the last flush, in bytes; `None` without a backend.
+    pub const fn stored_bytes(&self) -> Option<u64> {
+        self.stored_bytes
+    }
+
+    /// The size of the state in memory and of the output that was not taken, in bytes.
     pub const fn memory_bytes(&self) -> usize {
         self.state_bytes + self.out.bytes
     }
@@ -373,24 +416,24 @@ impl Engine {
         self.plan_bytes
     }
 
-    /// A generous estimate of the size of `checkpoint(false)`.
+    /// The memory of the state that has changed since the last flush, in bytes.
     pub const fn changed_bytes(&self) -> usize {
         self.changed_bytes
     }
 
     fn error(&self, stop: Stop) -> RunError {
         match stop {
-            Stop::State => RunError::StateLimit { limit: self.limits.state_bytes },
+            Stop::Unreadable => RunError::Unreadable,
             Stop::Memory => RunError::MemoryLimit { limit: self.limits.memory_bytes },
             Stop::Work if self.out.pace.has_stopped() => RunError::Interrupted,
             Stop::Work => RunError::WorkLimit { limit: self.out.work_max },
             Stop::Evaluation(error) => RunError::Evaluation {
-                position: self.saved.position,
+                position: self.out.failures.position,
                 reason: error.to_string(),
                 blames_event: false,
             },
             Stop::Unfit(error) => RunError::Evaluation {
-                position: self.saved.position,
+                position: self.out.failures.position,
                 reason: error.to_string(),
                 blames_event: !self.propagating,
             },
@@ -420,7 +463,9 @@ impl Engine {
     fn count_state(&mut self) {
         self.state_bytes =
             self.out.zones.bytes() + self.saved.copies.bytes() + self.out.failures.bytes;
-        self.changed_bytes = self.out.zones.changed_bytes() + self.saved.copies.changed_bytes();
+        self.changed_bytes = self.out.zones.changed_bytes()
+            + self.saved.copies.changed_bytes()
+            + self.out.failures.bytes;
         for &index in &self.stages {
             let Work::Stage(stage) = &mut self.saved.nodes[index].work else { continue };
             let (bytes, changed) = stage.sizes();
@@ -434,14 +479,10 @@ impl Engine {
         self.measured = self.out.work;
         self.out.made = 0;
         self.out.held_bytes = self.plan_bytes + self.state_bytes;
-        self.out.bytes_max = self.limits.memory_bytes.saturating_sub(self.state_bytes);
-        if self.state_bytes > self.limits.state_bytes {
-            Err(Stop::State)
-        } else if self.memory_bytes() > self.limits.memory_bytes {
-            Err(Stop::Memory)
-        } else {
-            Ok(())
-        }
+        let counted =
+            if self.stored_bytes.is_some() { self.changed_bytes } else { self.state_bytes };
+        self.out.bytes_max = self.limits.memory_bytes.saturating_sub(counted);
+        if counted + self.out.bytes > self.limits.memory_bytes { Err(Stop::Memory) } else { Ok(()) }
     }
 
     /// Passes a result of a node to its readers.
@@ -453,7 +494,7 @@ impl Engine {
         for number in 0..readers {
             let node = &self.saved.nodes[from];
             let (reader, side) = node.readers[number];
-            let port = Port { side, watermark: node.watermark };
+            let port = Port { side, watermark: node.watermark, other_has_ended: false };
             self.out.on_failure = self.saved.nodes[reader].on_failure;
             self.out.retracts = !change.kind.adds();
             // A row that a filter rejects needs no copy.
@@ -475,20 +516,45 @@ impl Engine {
         match &mut node.work {
             Work::Project(values) => change.row = project(values, change.row, &mut self.out)?,
             Work::LogTime => change.row.push(Value::Int(self.saved.log_time)),
-            Work::Stage(stage) => {
-                let base = self.out.rows.len();
+            Work::Stage(_) => {
                 self.out.handle(change.row.heap_bytes())?;
                 if let Some(columns) =
                     node.copied.get(port.side).filter(|columns| !columns.is_empty())
                 {
                     self.out.reserve(columns.iter().map(|&n| change.row[n].weight()).sum())?;
                 }
-                stage.change(port, change, &mut self.out)?;
-                return self.forward(index, base);
+                if node.joins_final_rows {
+                    return self.join_final(index, port, change);
+                }
+                return self.change_stage(index, port, change);
             }
             Work::Scan(_) | Work::View(..) | Work::Values(_) | Work::Filter(_) | Work::Union => {}
         }
         self.emit(index, change)
+    }
+
+    /// Passes a change to a stage, and emits each page of its results.
+    #[inline]
+    fn change_stage(&mut self, index: usize, port: Port, change: Change<Row>) -> Result<(), Stop> {
+        let base = self.out.rows.len();
+        let retracts = !change.kind.adds();
+        if let Work::Stage(stage) = &mut self.saved.nodes[index].work {
+            stage.change(port, change, &mut self.out)?;
+        }
+        loop {
+            let has_next_page = take(&mut self.out.has_next_page);
+            self.forward(index, base)?;
+            let node = &mut self.saved.nodes[index];
+            let (true, Work::Stage(stage)) = (has_next_page, &mut node.work) else { return Ok(()) };
+            // The disk bounds the partners of a stored row, so the limit of work applies to each page.
+            if self.stored_bytes.is_some() {
+                self.out.work = 0;
+                self.measured = 0;
+            }
+            self.out.on_failure = node.on_failure;
+            self.out.retracts = retracts;
+            stage.next_page(&mut self.out)?;
+        }
     }
 
     /// Emits the rows that a stage has put above `base`.
@@ -513,7 +579,7 @@ impl Engine {
         for index in 0..self.saved.nodes.len() {
             let nodes = &mut self.saved.nodes;
             let time = match &nodes[index].work {
-                _ if ended => END,
+                _ if ended || nodes[index].input == Input::Ended => END,
                 Work::View(..) => Time::MIN,
                 Work::Scan(scan) => match scan.idle_watermark(self.saved.log_time) {
                     Some(own) => own.max(idle_target(nodes, self.saved.log_time)),

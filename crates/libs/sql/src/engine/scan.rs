@@ -187,7 +187,7 @@ impl Scan {
     }
 
     /// The watermark and the stream of the partition that is furthest behind another, unless it is idle.
-    pub(super) fn slowest_partition(&self, log_time: Time) -> Option<(Time, &str)> {
+    pub(super) fn slowest_partition(&self, log_time: Time) -> Option<(Time, Arc<str>)> {
         let least = self.partitions.least(log_time, self.source.watermark?.idle_timeout);
         least.filter(|(watermark, _)| *watermark < self.event_watermark)
     }

@@ -60,17 +60,18 @@ impl Marking {
 
     fn change_left(
         &mut self,
+        port: Port,
         Change { kind, row }: Change<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
         let mut partners = 0;
-        for (_, (other, _)) in self.right.range(self.pairing.key(LEFT, &row).range()) {
-            partners += i64::from(self.pairing.meets(LEFT, &row, other, out)?);
+        for (_, entry) in self.right.range(self.pairing.key(LEFT, &row).range()) {
+            partners += i64::from(self.pairing.meets(LEFT, &row, &entry.0, out)?);
             if partners > 0 && !self.counts_all_partners() {
                 break;
             }
         }
-        if !self.deferred {
+        if !self.deferred || port.other_has_ended {
             self.pairing.marked(kind, &row, partners > 0, out)?;
         }
         // The writer still holds the row's join key from the probe above.
@@ -79,7 +80,7 @@ impl Marking {
         }
         if !kind.adds() {
             self.left.pop_in(self.pairing.writer.range());
-        } else if self.keeps(partners) {
+        } else if self.keeps(partners) && !port.other_has_ended {
             self.arrivals += 1;
             self.left.insert(self.pairing.writer.int(self.arrivals).key(), (row, partners));
         }
@@ -90,7 +91,13 @@ impl Marking {
 impl Stage for Marking {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         if port.side == LEFT {
-            return self.change_left(change, out);
+            return self.change_left(port, change, out);
+        }
+        // If no left row follows, only those that wait need this one.
+        if port.other_has_ended
+            && self.left.range(self.pairing.key(RIGHT, &change.row).range()).next().is_none()
+        {
+            return Ok(());
         }
         let is_distinct_change = count(&mut self.right, &mut self.pairing, &change);
         if !is_distinct_change {
@@ -102,8 +109,8 @@ impl Stage for Marking {
             _ => (ChangeKind::Delete, ChangeKind::Insert),
         };
         let mut touched = Vec::new();
-        for (key, (row, partners)) in self.left.range(self.pairing.key(RIGHT, &change.row).range())
-        {
+        for (key, entry) in self.left.range(self.pairing.key(RIGHT, &change.row).range()) {
+            let (row, partners) = &*entry;
             if self.pairing.meets(LEFT, row, &change.row, out)? {
                 // The mark flips when the first partner appears, or the last one disappears.
                 let flips = if adds { *partners == 0 } else { *partners == 1 };
@@ -112,11 +119,11 @@ impl Stage for Marking {
                     self.pairing.marked(addition, row, adds, out)?;
                 }
                 out.handle(key.weight())?;
-                touched.push(key.clone());
+                touched.push(key.into_owned());
             }
         }
         for key in touched {
-            let (row, before) = self.left.remove(&key).expect("it was just found");
+            let (row, before) = self.left.remove(&key).ok_or(Stop::Unreadable)?;
             let partners = before + if adds { 1 } else { -1 };
             if self.keeps(partners) {
                 self.left.insert(key, (row, partners));
@@ -130,6 +137,10 @@ impl Stage for Marking {
             return Ok(Some(time));
         };
         self.pairing.marked(ChangeKind::Insert, &row, partners > 0, out).map(|()| None)
+    }
+
+    fn forget(&mut self, _: usize) {
+        self.right.remove_in(.., drop);
     }
 }
 
@@ -165,7 +176,8 @@ impl Stage for Probing {
             return out.reserve(0);
         }
         let mut is_alone = true;
-        for (_, (other, count)) in self.table.range(self.pairing.key(LEFT, &change.row).range()) {
+        for (_, entry) in self.table.range(self.pairing.key(LEFT, &change.row).range()) {
+            let (other, count) = &*entry;
             if let Some(pair) = self.pairing.pair(LEFT, &change.row, other, out)? {
                 is_alone = false;
                 (0..*count).try_for_each(|_| out.push(Change::insert(pair.clone())))?;

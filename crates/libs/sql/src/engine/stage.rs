@@ -13,7 +13,8 @@ use crate::zone::Zones;
 /// Why the work on an event ends early.
 #[derive(Debug, PartialEq)]
 pub(super) enum Stop {
-    State,
+    /// The backend has not returned an entry of the state.
+    Unreadable,
     Memory,
     /// The limit of work is exceeded, or the pace has ended the work.
     Work,
@@ -54,6 +55,8 @@ pub(super) struct Out {
     pub(super) late: bool,
     /// Whether a stage waits for [`Stage::settle`].
     pub(super) unsettled: bool,
+    /// Whether the current stage waits for [`Stage::next_page`].
+    pub(super) has_next_page: bool,
     pub(super) zones: Zones,
     /// The rule of the current node, and whether it works on a retraction.
     pub(super) on_failure: OnFailure,
@@ -168,6 +171,8 @@ pub(super) struct Port {
     pub(super) side: usize,
     /// The watermark of this input alone.
     pub(super) watermark: Time,
+    /// Whether no row will arrive on the other input of a join, and no row is ever retracted.
+    pub(super) other_has_ended: bool,
 }
 
 /// What a timer does to its row. At one instant rows leave before others enter, so that two versions
@@ -181,6 +186,14 @@ pub(super) enum Transition {
 /// An operator with state. Unlike `quorate_dataflow::Operator`, it can fail.
 pub(super) trait Stage: Stateful + Send {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop>;
+
+    /// Continues the last change, after its rows so far were passed on.
+    fn next_page(&mut self, _out: &mut Out) -> Result<(), Stop> {
+        Ok(())
+    }
+
+    /// Drops the rows of a join's input, which were looked up for the last change.
+    fn forget(&mut self, _side: usize) {}
 
     /// As `Operator::watermark`: None asks for another call.
     fn watermark(&mut self, time: Time, _out: &mut Out) -> Result<Option<Time>, Stop> {
@@ -213,7 +226,7 @@ pub(super) trait Stage: Stateful + Send {
     /// All rows of an event have arrived. It must not emit.
     fn settle(&mut self, _out: &mut Out) {}
 
-    /// The bytes of the state, and of its changes since the last checkpoint.
+    /// The bytes of the state, and of its changes since the last flush.
     fn sizes(&mut self) -> (usize, usize) {
         let mut sizes = (0, 0);
         self.parts(&mut |part| sizes = (sizes.0 + part.bytes(), sizes.1 + part.changed_bytes()));

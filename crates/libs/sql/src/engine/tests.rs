@@ -1,4 +1,4 @@
-//! What other engines cannot confirm: limits, the size of the state, log time, and old checkpoints.
+//! What other engines cannot confirm: limits, the size of the state, log time, and the state of 0.2.
 //! `tests/engines/` compares the results themselves.
 
 mod formats;
@@ -10,7 +10,7 @@ mod zones;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::{Catalog, Engine, Event, Limits, Pace, RunError, Value};
+use crate::{Backend, Catalog, Engine, Event, Limits, MemoryBackend, Pace, RunError, Value};
 
 const MINUTES: &str = "TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE))";
 
@@ -29,7 +29,7 @@ const BOUNDED: [&str; 8] = [
     "SELECT MIN(s) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '1' MINUTE PRECEDING AND CURRENT ROW) FROM t",
 ];
 
-/// More of them, without checkpoints in the first format.
+/// More of them, without a checkpoint of 0.2.
 const LATER_BOUNDED: [&str; 4] = [
     "SELECT LISTAGG(s), MEDIAN(k), STDDEV(k) FROM @ GROUP BY window_start, window_end, ROLLUP (k)",
     "SELECT s, NTILE(2) OVER (PARTITION BY window_start, window_end ORDER BY s) FROM @",
@@ -56,6 +56,23 @@ const GROWING: [&str; 4] = [
     "SELECT a.s, b.s FROM t a JOIN t FOR SYSTEM_TIME AS OF a.ts AS b ON a.k = b.k",
     "SELECT LAG(s) OVER (PARTITION BY k ORDER BY ts) FROM t",
 ];
+
+/// The stored state of a query.
+#[derive(Default)]
+pub(crate) struct Store(Arc<MemoryBackend>);
+
+impl Store {
+    /// Lets a new engine continue from the state, with nearly none of it in memory.
+    pub(crate) fn open(&self, mut engine: Engine) -> Engine {
+        engine.attach(&(self.0.clone() as Arc<dyn Backend>)).expect("the state is its own");
+        engine.evict(0);
+        engine
+    }
+
+    pub(crate) fn save(&self, engine: &mut Engine) {
+        self.0.apply(engine.flush());
+    }
+}
 
 fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
@@ -90,31 +107,78 @@ fn push(engine: &mut Engine, number: i64, time: i64) -> Result<Vec<Vec<Value>>, 
 #[test]
 fn the_watermark_releases_all_state_of_keys_that_never_return() {
     for sql in BOUNDED.into_iter().chain(LATER_BOUNDED) {
-        let mut engine = start(sql, Limits { state_bytes: 100_000, ..Limits::default() });
-        (0..3_000).for_each(|n| drop(push(&mut engine, n, n * 1_000).expect(sql)));
+        let mut engine = start(sql, Limits::default());
+        for n in 0..3_000 {
+            push(&mut engine, n, n * 1_000).expect(sql);
+            assert!(engine.state_bytes() <= 100_000, "{sql}");
+        }
         engine.advance(4_000_000).unwrap();
         assert_eq!(engine.state_bytes(), 0, "{sql}");
     }
 }
 
 #[test]
-fn a_query_stops_at_its_state_limit_with_about_that_much_memory_allocated() {
+fn a_query_without_a_backend_stops_at_its_limit_with_about_that_much_memory_allocated() {
     let limit = 500_000;
     for sql in [&BOUNDED[..], &LATER_BOUNDED, &GROWING, &LATER_GROWING].concat() {
-        let mut engine = start(sql, Limits { state_bytes: limit, ..Limits::default() });
+        let mut engine = start(sql, Limits { memory_bytes: limit });
         let memory = allocation_counter::measure(|| {
             let error = (0..50_000).find_map(|n| push(&mut engine, n, n).err());
-            assert_eq!(error, Some(RunError::StateLimit { limit }), "{sql}");
+            assert_eq!(error, Some(RunError::MemoryLimit { limit }), "{sql}");
         });
         assert!((250_000..550_000).contains(&memory.bytes_max), "{memory:?}: {sql}");
     }
 }
 
 #[test]
+fn a_state_many_times_its_cache_gives_the_same_changes_and_all_its_rows_are_counted() {
+    let cache = 10_000;
+    for sql in [&BOUNDED[..], &LATER_BOUNDED, &GROWING, &LATER_GROWING].concat() {
+        let store = Store::default();
+        let mut plain = start(sql, Limits::default());
+        let mut cached = store.open(start(sql, Limits::default()));
+        // The keys return after they were evicted.
+        for n in 0..300 {
+            let (number, time) = (n * 37 % 240, n * 500);
+            assert_eq!(push(&mut cached, number, time), push(&mut plain, number, time), "{sql}");
+            if n % 7 == 0 {
+                store.save(&mut cached);
+                cached.evict(cache);
+                assert!(cached.state_bytes() <= cache, "{}: {sql}", cached.state_bytes());
+            }
+        }
+        store.save(&mut cached);
+        let uncounted = store.0.bytes() as u64 - cached.stored_bytes().unwrap();
+        assert!(uncounted < 300, "only the header is left out, not {uncounted} bytes: {sql}");
+    }
+}
+
+#[test]
+fn one_key_has_more_partners_than_the_memory_holds() {
+    let sql = "SELECT COUNT(*) FROM t JOIN silent ON t.k < 1000000 AND silent.k * 0 = t.k * 0";
+    let store = Store::default();
+    let mut engine = store.open(start(sql, Limits { memory_bytes: 400_000 }));
+    for n in 0..20_000 {
+        push(&mut engine, 2 * n, 0).unwrap();
+        if n % 500 == 0 {
+            store.save(&mut engine);
+            engine.evict(50_000);
+        }
+    }
+    let partner = Event { stream: "silent", data: br#"{"k":1,"ts":0}"#, ..Event::default() };
+    engine.push(&partner).unwrap();
+    let last = std::iter::from_fn(|| engine.pop()).last().unwrap();
+    assert_eq!(last.row, [Value::Int(20_000)]);
+}
+
+#[test]
 fn a_limit_on_a_rank_bounds_the_state() {
     let sql = "SELECT s FROM t QUALIFY DENSE_RANK() OVER (ORDER BY k DESC) <= 2";
-    let mut engine = start(sql, Limits { state_bytes: 2_000, ..Limits::default() });
-    (0..1_000).for_each(|n| drop(push(&mut engine, n, n).unwrap()));
+    let mut engine = start(sql, Limits::default());
+    for n in 0..1_000 {
+        push(&mut engine, n, n).unwrap();
+        assert!(engine.state_bytes() <= 2_000);
+    }
 }
 
 #[test]
@@ -136,17 +200,13 @@ fn the_work_on_all_values_of_a_group_or_partition_is_counted() {
 
 #[test]
 fn one_event_cannot_take_unlimited_work_or_memory() {
-    let limits = Limits { state_bytes: 1 << 20, memory_bytes: 1 << 20 };
+    let limits = Limits { memory_bytes: 1 << 20 };
     let many = "TABLE(HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE))";
     let pairs = format!("SELECT a.window_end, b.window_end FROM {many} a, {many} b");
     let error = push(&mut start(&pairs, limits), 0, 0);
     assert_eq!(error, Err(RunError::MemoryLimit { limit: 1 << 20 }));
     let none = format!("{pairs} WHERE YEAR(a.window_end) < YEAR(b.window_end)");
-    let error = push(
-        &mut start(&none, Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 }),
-        0,
-        10_000_000,
-    );
+    let error = push(&mut start(&none, Limits { memory_bytes: 8 << 20 }), 0, 10_000_000);
     assert_eq!(error, Err(RunError::WorkLimit { limit: 1 << 20 }));
 }
 
@@ -211,7 +271,7 @@ fn a_column_that_keys_repeat_cannot_multiply_the_memory_of_an_event() {
         format!("SELECT {} FROM big", each(&format!("{distinct} OVER (ORDER BY ts)"), ",")),
     ] {
         let sql = format!("WITH big AS (SELECT k, REPEAT(s, 30000) s, ts FROM t) {sql}");
-        let limits = Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 };
+        let limits = Limits { memory_bytes: 8 << 20 };
         let mut engine = Engine::new(&catalog().query(&sql).unwrap(), limits);
         let memory = allocation_counter::measure(|| {
             assert!(push(&mut engine, 0, 0).and_then(|_| engine.finish()).is_err(), "{sql:.99}");
@@ -250,7 +310,7 @@ fn unnest_counts_the_values_that_its_rows_share_once() {
     let sql =
         "SELECT SUM(CHAR_LENGTH(b[o])) FROM (SELECT SPLIT(REPEAT(s || ' ', 2500), ' ') b FROM t),
         UNNEST(b) WITH ORDINALITY u(x, o)";
-    let limits = Limits { state_bytes: 8 << 20, memory_bytes: 64 << 20 };
+    let limits = Limits { memory_bytes: 64 << 20 };
     let rows = push(&mut start(sql, limits), 0, 0).unwrap();
     assert_eq!(rows.last(), Some(&vec![Value::Int(30 * 2500)]));
 }
@@ -358,33 +418,26 @@ fn merging_panes_counts_as_work() {
     let sql = "SELECT COUNT(DISTINCT REPEAT(s, 200))
         FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE)
         GROUP BY window_start, window_end";
-    let mut engine = start(sql, Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 });
+    let mut engine = start(sql, Limits { memory_bytes: 8 << 20 });
     (0..100).rev().for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
     assert_eq!(engine.finish(), Err(RunError::WorkLimit { limit: 1 << 20 }));
 }
 
-/// If this fails, an upgrade stops the persistent queries of users. Keep their plans and the format.
+/// If this fails, a restore of 0.2 stops the persistent queries of users. Keep their plans.
 #[test]
-fn checkpoints_of_the_first_format_still_continue() {
+fn checkpoints_of_release_0_2_become_rows_and_continue() {
     let stored = include_str!("checkpoints-v1.hex").lines().collect::<Vec<_>>();
-    let catalog = catalog();
-    for (index, sql) in BOUNDED.into_iter().chain(GROWING).enumerate() {
-        let query = catalog.query(&format!("{} EMIT CHANGES", sql.replace('@', MINUTES))).unwrap();
-        let [mut engine, mut restored] = [(); 2].map(|()| Engine::new(&query, Limits::default()));
-        (0..3).for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
-        let now: String =
-            engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();
-        println!("checkpoint {now}");
-        let Some(hex) = stored.get(index) else { continue };
-        // The fourth byte counts the changes, which steps have reduced. Later parts precede the 8
-        // bytes of the layout.
-        assert!(
-            now[8..].starts_with(&hex[8..hex.len() - 16]),
-            "the checkpoint of {sql} has changed"
-        );
+    assert_eq!(stored.len(), BOUNDED.len() + GROWING.len());
+    for (sql, hex) in BOUNDED.into_iter().chain(GROWING).zip(stored) {
+        let new = || start(sql, Limits::default());
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let checkpoint: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
-        restored.restore(&checkpoint).expect(sql);
+        let (store, mut imported) = (Store::default(), new());
+        imported.import(&checkpoint).expect(sql);
+        store.save(&mut store.open(imported));
+
+        let (mut engine, mut restored) = (new(), store.open(new()));
+        (0..3).for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
         for n in 3..12 {
             assert_eq!(
                 push(&mut restored, n, n * 15_000),
@@ -392,9 +445,10 @@ fn checkpoints_of_the_first_format_still_continue() {
                 "{sql}"
             );
         }
-        assert!(start("SELECT k FROM t", Limits::default()).restore(&checkpoint).is_err());
+        let other = || start("SELECT k FROM t", Limits::default());
+        assert_eq!(other().import(&checkpoint), Err(RunError::ForeignState));
+        assert_eq!(other().attach(&(store.0 as Arc<dyn Backend>)), Err(RunError::ForeignState));
     }
-    assert_eq!(stored.len(), BOUNDED.len() + GROWING.len(), "add the checkpoint printed above");
 }
 
 #[test]

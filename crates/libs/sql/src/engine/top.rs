@@ -3,7 +3,7 @@
 //! Without row numbers, a change costs logarithmic time. Rows outside of the first N are kept only if
 //! a retraction could bring them back.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use quorate_dataflow::{Change, END, Part, State, Stateful, Time, Weigh};
 
@@ -109,21 +109,21 @@ impl TopN {
     }
 
     fn insert(&mut self, partition: &Range<Key>, key: Key, row: Row) -> Exchange {
-        let size = self.sizes.get(&partition.start).copied().unwrap_or(0);
+        let size = self.sizes.get(&partition.start).map_or(0, |size| *size);
         if size < self.ranking.limit {
             self.sizes.insert(partition.start.clone(), size + 1);
             self.first.insert(key.clone(), row);
             return Exchange { left: None, entered: Some(key) };
         }
-        let Some(last) =
-            self.first.range(&key..&partition.end).next_back().map(|(key, _)| key.clone())
+        let last =
+            self.first.range_back(&key..&partition.end).next().map(|(key, _)| key.into_owned());
+        let Some((displaced, last)) = last.and_then(|last| Some((self.first.remove(&last)?, last)))
         else {
             if self.ranking.retracts {
                 self.others.insert(key, row);
             }
             return Exchange::default();
         };
-        let displaced = self.first.remove(&last).expect("it was just found");
         if self.ranking.retracts {
             self.others.insert(last.clone(), displaced.clone());
         }
@@ -153,7 +153,8 @@ impl TopN {
         Exchange { left, entered }: Exchange,
         out: &mut Out,
     ) -> Result<(), Stop> {
-        let new: Vec<_> = self.first.range(partition).collect();
+        let entries: Vec<_> = self.first.range(partition).collect();
+        let new: Vec<_> = entries.iter().map(|(key, row)| (&**key, &**row)).collect();
         let mut old = new.clone();
         old.retain(|(key, _)| Some(*key) != entered.as_ref());
         if let Some((key, row)) = &left {
@@ -200,7 +201,7 @@ impl Stage for TopN {
             _ if self.ranking.emit != Emit::Changes => Ok(()),
             _ if self.ranking.numbered => self.renumber(partition, exchange, out),
             Exchange { left, entered } => {
-                let entered = entered.and_then(|key| self.first.get(&key).cloned());
+                let entered = entered.and_then(|key| self.first.get(&key).map(Cow::into_owned));
                 Change::between(left.map(|(_, row)| row), entered)
                     .try_for_each(|change| out.push(change))
             }
@@ -220,7 +221,7 @@ impl Stage for TopN {
             self.closing_size = size;
         }
         self.emitted += 1;
-        let (_, mut row) = self.first.pop_if(|_| true).expect("`sizes` counts the first rows");
+        let (_, mut row) = self.first.pop_if(|_| true).ok_or(Stop::Unreadable)?;
         row.extend(self.ranking.numbered.then_some(Value::Int(self.emitted as i64)));
         out.push(Change::insert(row)).map(|()| None)
     }

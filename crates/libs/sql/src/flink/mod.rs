@@ -5,9 +5,11 @@
 //! compares with Flink 2.2 are translated; all others are refused. `docs/guides/flink.md` has the limits.
 
 mod operators;
+mod replay;
 mod scalar;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod upserts;
 
 pub use scalar::Untranslatable;

@@ -4,6 +4,7 @@ use super::scalar::{
     Result, Untranslatable, column_type, expression, interval, is_nested, name, refuse,
 };
 use super::tables::{Script, View};
+use super::{replay, upserts};
 use crate::expr::Expr;
 use crate::plan::{Aggregation, Call, Plan, SortKey, Step, Timing, Window};
 use crate::query::Query;
@@ -14,11 +15,14 @@ const SETTINGS: &str = "SET 'execution.runtime-mode' = 'streaming';
 SET 'execution.checkpointing.interval' = '10 s';
 SET 'table.local-time-zone' = 'UTC';\n\n";
 
+const ALWAYS_EMIT: &str = "-- With a lifetime of the state, an aggregate also repeats an unchanged result, which a recovery needs.
+SET 'table.exec.state.ttl' = '365000 d';\n\n";
+
 const UNCHECKED: &str = "it is not known to give the same rows there; move this query by hand";
 
 impl Query {
     /// A script for Flink 2.2 that computes the same rows from the same events, unless one is late
-    /// or makes this query fail. It appends them to the stream `sink`, at least once, or else ends
+    /// or makes this query fail. It writes them to the stream `sink`, at least once, or else ends
     /// with a SELECT. Each of its tables gets `options`, which must have `properties.bootstrap.servers`.
     ///
     /// # Errors
@@ -42,25 +46,11 @@ impl Query {
                 "leave it out, and set the table's 'scan.startup.mode' by hand",
             );
         }
-        if self.is_materialized {
-            return refuse(
-                "CREATE MATERIALIZED VIEW",
-                "Flink would need a store for its rows; translate its query with EMIT CHANGES",
-            );
-        }
         if self.has_subquery {
             return refuse("a subquery in an expression, or LATERAL,", UNCHECKED);
         }
         let has = |test: fn(&Step) -> bool| self.plan.operators().any(|node| test(&node.step));
-        if sink.is_some()
-            && (self.plan.updating
-                || has(|step| matches!(step, Step::Aggregate { .. } | Step::SetOperation { .. })))
-        {
-            return refuse(
-                "INSERT of a result that updates or uses DISTINCT without a window",
-                "Flink's Kafka sink takes only inserts; group by a window",
-            );
-        }
+        let key = if sink.is_some() { self.upsert_key()? } else { None };
         let timed = has(|step| {
             matches!(
                 step,
@@ -72,8 +62,14 @@ impl Query {
         let bounded = !self.is_continuous();
         let mut script =
             Script { text: SETTINGS.into(), options, bounded, timed, ..Script::default() };
+        if key.is_some() && replay::aggregates_updates(&self.plan) {
+            script.text += ALWAYS_EMIT;
+        }
         let result = translate(&self.plan, &mut script, &mut Vec::new())?;
-        if let Some(stream) = sink {
+        if let Some((stream, key)) = sink.zip(key) {
+            replay::check_key(&self.plan, &self.columns, key)?;
+            script.upsert_sink(stream, &self.columns, key, &result)?;
+        } else if let Some(stream) = sink {
             script.sink(stream, &self.columns, &result)?;
         } else {
             // The cast also ends time attributes, of which a result may have only one.
@@ -88,6 +84,35 @@ impl Query {
             script.text += &format!("SELECT {items}\nFROM {};", result.name);
         }
         Ok(script.text)
+    }
+
+    /// Whether the script of [`Query::to_flink`] writes its sink by key, so that it should be compacted.
+    pub fn writes_upserts_on_flink(&self) -> bool {
+        // Flink takes these for updates, even if they only insert.
+        let groups =
+            |plan: &Plan| matches!(plan.step, Step::Aggregate { .. } | Step::SetOperation { .. });
+        self.is_materialized || self.plan.updating || self.plan.operators().any(groups)
+    }
+
+    /// The statements for Quorate that give those upserts, from `stream`, to the readers of a materialized
+    /// view. They replace the view if it exists.
+    pub fn to_view_of_flink(&self, view: &str, stream: &str) -> String {
+        upserts::reader(view, stream, &self.columns, self.key().unwrap_or_default())
+    }
+
+    fn upsert_key(&self) -> Result<Option<&[usize]>> {
+        match self.key() {
+            _ if !self.writes_upserts_on_flink() => Ok(None),
+            Some([]) => refuse(
+                "a result with at most one row",
+                "Flink's upserts need a key; add a constant to GROUP BY",
+            ),
+            Some(key) => Ok(Some(key)),
+            None => refuse(
+                "a view, or a result that updates, without a visible key",
+                "Flink writes each row under its key; select the columns that identify it, or declare a PRIMARY KEY",
+            ),
+        }
     }
 }
 
@@ -116,6 +141,9 @@ fn translate<'p>(
 fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<View> {
     let (label, items, rest) = match (&plan.step, inputs) {
         (Step::Scan { source, used }, _) => return script.source(source, &plan.columns, used),
+        (Step::Upsert { key, .. }, [input]) => {
+            return Ok(script.current_rows(input, &plan.columns, key));
+        }
         (Step::Filter(condition), [input]) => {
             check_row_number(condition, &plan.inputs[0])?;
             let condition = expression(condition, &input.columns)?;

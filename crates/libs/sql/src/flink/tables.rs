@@ -9,10 +9,10 @@ use crate::value::{Column, Type};
 const TYPE_HEADER: &str = "'quorate-type'";
 
 /// The type of a table's column with the headers.
-const HEADERS: &str = "MAP<STRING, BYTES> METADATA FROM 'headers'";
+pub(super) const HEADERS: &str = "MAP<STRING, BYTES> METADATA FROM 'headers'";
 
 /// Reads the field `$`. Flink's JSON format knows only one of the notations of a time.
-const READ_TIME: &str = r"CASE
+pub(super) const READ_TIME: &str = r"CASE
     WHEN REGEXP($, '^-?\d+\z') THEN CAST(TO_TIMESTAMP_LTZ(CAST($ AS BIGINT), 3) AS TIMESTAMP(3))
     ELSE TIMESTAMPADD(MINUTE, CASE WHEN REGEXP($, '[+-]\d\d:\d\d\z')
       THEN -60 * CAST(SUBSTRING($, -6, 3) AS INT) - CAST(SUBSTRING($, -6, 1) || RIGHT($, 2) AS INT) ELSE 0 END,
@@ -71,7 +71,8 @@ impl Script<'_> {
             )
             .collect();
         let list = if list.is_empty() { "1".into() } else { list.join(", ") };
-        View { name: self.define(label, &format!("SELECT {list}\n{rest}")), columns }
+        let line = if rest.starts_with(',') { "" } else { "\n" };
+        View { name: self.define(label, &format!("SELECT {list}{line}{rest}")), columns }
     }
 
     /// Adds a view with this query, and returns its name.
@@ -82,12 +83,15 @@ impl Script<'_> {
         name
     }
 
-    fn table(&mut self, label: &str, elements: &[String], own: &[(&str, &str)]) -> String {
+    pub(super) fn table(
+        &mut self,
+        label: &str,
+        elements: &[String],
+        own: &[(&str, &str)],
+    ) -> String {
         let name = unique(&mut self.names, label);
         let common = self.options.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let options =
-            [("connector", "kafka"), ("format", "json")].into_iter().chain(own.iter().copied());
-        let options: Vec<_> = options
+        let options: Vec<_> = (own.iter().copied())
             .chain(common)
             .map(|(key, value)| format!("{} = {}", string(key), string(value)))
             .collect();
@@ -100,7 +104,7 @@ impl Script<'_> {
     }
 
     /// The name of a stream, or its beginning, as a user of its namespace sees it in Kafka's protocol.
-    fn topic(&mut self, stream: &str) -> Result<String> {
+    pub(super) fn topic(&mut self, stream: &str) -> Result<String> {
         let (namespace, topic) = stream.split_once('/').unwrap_or(("", stream));
         let construct = format!("the stream '{stream}'");
         if topic.len() > 249
@@ -118,7 +122,7 @@ impl Script<'_> {
     }
 
     /// The option that selects the topics of a source.
-    fn topics(&mut self, selection: &Selection) -> Result<(&'static str, String)> {
+    pub(super) fn topics(&mut self, selection: &Selection) -> Result<(&'static str, String)> {
         match selection.stream.strip_suffix(':') {
             _ if !selection.prefix => Ok(("topic", self.topic(&selection.stream)?)),
             Some(partitioned) => Ok(("topic", self.topic(partitioned)?)),
@@ -142,11 +146,13 @@ impl Script<'_> {
     ) -> Result<View> {
         let rule = if self.timed { source.watermark } else { None };
         check(source, self.timed)?;
+        if source.format != Format::Json {
+            return self.requests(source, columns, used);
+        }
         let mut taken: Vec<_> = columns.iter().map(|column| column.name.clone()).collect();
         let headers = unique(&mut taken, "headers");
-        let kind = format!("COALESCE(CAST({headers}[{TYPE_HEADER}] AS STRING), 'Record')");
-        let types: Vec<_> = source.selection.types.iter().map(|name| string(name)).collect();
-        let selected = (!types.is_empty()).then(|| format!("{kind} IN ({})", types.join(", ")));
+        let kind = event_type(&headers);
+        let selected = of_types(&source.selection, &headers);
         // Events of other types must neither fail nor move the watermark.
         let guarded = |sql: String, otherwise: &str| match &selected {
             Some(selected) => format!("CASE WHEN {selected} THEN {sql} ELSE {otherwise} END"),
@@ -189,7 +195,12 @@ impl Script<'_> {
             (keyed, ("key.fields", key.trim_matches('`'))),
             (keyed, ("value.fields-include", "EXCEPT_KEY")),
         ];
-        let mut options = vec![(option, topics.as_str()), ("scan.startup.mode", "earliest-offset")];
+        let mut options = vec![
+            ("connector", "kafka"),
+            ("format", "json"),
+            (option, topics.as_str()),
+            ("scan.startup.mode", "earliest-offset"),
+        ];
         options
             .extend(optional.into_iter().filter_map(|(applies, option)| applies.then_some(option)));
         elements.extend(watermark);
@@ -200,23 +211,14 @@ impl Script<'_> {
 
     /// Adds the table of a stream, and the INSERT that writes the events of a persistent query.
     pub(super) fn sink(&mut self, stream: &str, columns: &[Column], result: &View) -> Result<()> {
-        let mut elements = Vec::new();
-        let mut items = Vec::new();
-        for (Column { name: column, ty }, item) in columns.iter().zip(&result.columns) {
-            // As a STRING, a time keeps its three places.
-            let is_time = *ty == Type::Timestamp;
-            elements.push(format!(
-                "{} {}",
-                name(column),
-                column_type(if is_time { &Type::String } else { ty })?
-            ));
-            items.push(if is_time { format!("CAST({item} AS STRING)") } else { item.clone() });
-        }
+        let (mut elements, mut items) = written(columns, result)?;
         let mut taken: Vec<_> = columns.iter().map(|column| column.name.clone()).collect();
         elements.push(format!("{} {HEADERS}", unique(&mut taken, "headers")));
         items.push(format!("MAP[{TYPE_HEADER}, CAST('INSERT' AS BYTES)]"));
         let topic = self.topic(stream)?;
         let options = [
+            ("connector", "kafka"),
+            ("format", "json"),
             ("topic", topic.as_str()),
             ("sink.delivery-guarantee", "at-least-once"),
             ("json.encode.decimal-as-plain-number", "true"),
@@ -228,13 +230,39 @@ impl Script<'_> {
     }
 }
 
+fn event_type(headers: &str) -> String {
+    format!("COALESCE(CAST({headers}[{TYPE_HEADER}] AS STRING), 'Record')")
+}
+
+/// The condition on the types of a source's events, if it has one.
+pub(super) fn of_types(selection: &Selection, headers: &str) -> Option<String> {
+    let types: Vec<_> = selection.types.iter().map(|name| string(name)).collect();
+    (!types.is_empty()).then(|| format!("{} IN ({})", event_type(headers), types.join(", ")))
+}
+
+/// The declarations of a sink's columns, and the SQL of their values.
+pub(super) fn written(columns: &[Column], result: &View) -> Result<(Vec<String>, Vec<String>)> {
+    let mut elements = Vec::new();
+    let mut items = Vec::new();
+    for (Column { name: column, ty }, item) in columns.iter().zip(&result.columns) {
+        // As a STRING, a time keeps its three places.
+        let is_time = *ty == Type::Timestamp;
+        elements.push(format!(
+            "{} {}",
+            name(column),
+            column_type(if is_time { &Type::String } else { ty })?
+        ));
+        items.push(if is_time { format!("CAST({item} AS STRING)") } else { item.clone() });
+    }
+    Ok((elements, items))
+}
+
 fn check(source: &Source, timed: bool) -> Result<()> {
     let idles = source.watermark.is_some_and(|rule| rule.idle_timeout.is_some());
-    let (what, reason) = if source.format != Format::Json {
+    let (what, reason) = if source.format == Format::Changes {
         (
-            "'format' of",
-            "Flink must know the form of the keys and envelopes; declare the table by hand, with \
-            the connector 'upsert-kafka' or the format 'debezium-json'",
+            "'format' = 'changes' of",
+            "Flink has no such format; if the result has a key, use 'upsert'",
         )
     } else if source.skip_invalid {
         ("'on-error' = 'skip' of", "Flink would keep such an event, with NULL in its wrong fields")

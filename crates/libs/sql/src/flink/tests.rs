@@ -12,6 +12,7 @@ const SOURCES: &str = "
     CREATE SOURCE typed (n INT) FROM STREAM 'shop/typed' WITH ('types' = 'Paid');
     CREATE SOURCE lax (n INT) FROM STREAM 'lax' WITH ('on-error' = 'skip');
     CREATE SOURCE changing (n INT) FROM STREAM 'c' WITH ('format' = 'changes');
+    CREATE SOURCE latest (k STRING, n INT, PRIMARY KEY (k)) FROM STREAM 'l' WITH ('format' = 'upsert');
     CREATE SOURCE single (f FLOAT) FROM STREAM 'single';
     CREATE SOURCE odd (n INT) FROM STREAM 'a b';
     CREATE VIEW hours AS SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' HOUR)";
@@ -24,6 +25,7 @@ fn translated(sql: &str) -> Result<String, String> {
     let options = [("properties.bootstrap.servers".into(), "n:1".into())];
     let script = match catalog.statement(sql).expect(sql) {
         Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),
+        Statement::CreateMaterialized { query, .. } => query.to_flink(Some("out"), &options),
         _ => catalog.query(sql).expect(sql).to_flink(None, &options),
     };
     script.map_err(|error| error.to_string())
@@ -99,6 +101,30 @@ fn an_offset_is_kept_where_flink_loses_no_rows() {
 }
 
 #[test]
+fn each_view_of_the_test_on_flink_is_written_as_upserts_and_read_back_with_its_columns() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/conformance/flink/views.sql");
+    let mut catalog = Catalog::default();
+    for piece in crate::parse::split(&std::fs::read_to_string(file).unwrap()) {
+        let Statement::CreateMaterialized { name, query, .. } =
+            catalog.statement(piece.text).expect(piece.text)
+        else {
+            catalog.define(piece.text).unwrap();
+            continue;
+        };
+        let script = query.to_flink(Some("out"), &[]).expect(&name);
+        assert!(script.contains("'connector' = 'upsert-kafka'"), "{script}");
+        let statements = query.to_view_of_flink(&name, "out");
+        let (source, view) = statements.split_once(";\n").unwrap();
+        catalog.define(source).expect(source);
+        let Ok(Statement::CreateMaterialized { query: reader, .. }) = catalog.statement(view)
+        else {
+            panic!("{view}")
+        };
+        assert_eq!((reader.columns(), reader.key()), (query.columns(), query.key()), "{name}");
+    }
+}
+
+#[test]
 fn a_refusal_names_the_construct() {
     const CASES: &str = "
         SELECT TO_TIMESTAMP(k) FROM a → TO_TIMESTAMP of (STRING)
@@ -123,15 +149,20 @@ fn a_refusal_names_the_construct() {
         SELECT RANK() OVER (ORDER BY n) FROM a → OVER in another order
         SELECT LISTAGG(k) FROM a GROUP BY n → ARRAY_AGG
         SELECT STDDEV(n) FROM a GROUP BY k → STDDEV_SAMP
-        INSERT INTO STREAM 'out' SELECT k FROM a INTERSECT SELECT k FROM b → INSERT of
         SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES n AS n PATTERN (A)) → MATCH_RECOGNIZE
         SELECT k FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'CET') → ZONE of a window
         SELECT CONVERT_TZ(k, 'UTC', 'CET') FROM a → CONVERT_TZ of
         SELECT * FROM lax → 'on-error' = 'skip' of `lax`
-        SELECT * FROM changing → 'format' of `changing`
+        SELECT * FROM changing → 'format' = 'changes' of `changing`
         SELECT * FROM odd → the stream 'a b'
         INSERT INTO STREAM 'out' SELECT * FROM typed → the stream 'out'
-        INSERT INTO STREAM 'out' SELECT k, COUNT(*) FROM a GROUP BY k → INSERT of
+        INSERT INTO STREAM 'out' SELECT COUNT(*) FROM a GROUP BY k → a view, or a result that updates, without a visible key
+        CREATE MATERIALIZED VIEW v AS SELECT n FROM a → a view, or a result that updates, without a visible key
+        CREATE MATERIALIZED VIEW v AS SELECT c, COUNT(*) FROM (SELECT COUNT(*) AS c FROM a GROUP BY k) GROUP BY c → the key `c`
+        CREATE MATERIALIZED VIEW v AS SELECT k FROM a GROUP BY k HAVING SUM(n) > 9 → a condition on an aggregate
+        CREATE MATERIALIZED VIEW v AS SELECT k FROM a GROUP BY k HAVING COUNT(*) < 9 → a condition on an aggregate
+        CREATE MATERIALIZED VIEW v AS SELECT a.k, COUNT(*) FROM a JOIN latest USING (n) GROUP BY a.k → a FULL JOIN, or an inner join
+        CREATE MATERIALIZED VIEW v AS SELECT l.n, COUNT(*) FROM a LEFT JOIN latest l USING (k) GROUP BY l.n → the key `n`
         SELECT * FROM HOP(TABLE many, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY) EMIT CHANGES → event time
         SELECT k FROM a ORDER BY k → ORDER BY
         SELECT COUNT(*) FROM a → an aggregate without GROUP BY

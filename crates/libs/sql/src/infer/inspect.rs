@@ -150,10 +150,10 @@ impl Inspector {
             }
             if is_field {
                 self.notes.push(format!(
-"`{name}` is the event's own here; to read the field `{name}` of its data, declare \
+                    "`{name}` is the event's own here; to read the field `{name}` of its data, declare \
                      that column in `{}`",
-source.name
-));
+                    source.name
+                ));
             }
             !is_field && *events < NAMED_EVENTS
         });

@@ -3,7 +3,7 @@
 use super::build::intern;
 use super::roles::Role;
 use super::scalar::{all_of, integer};
-use crate::expr::{Expr, ExprKind, common_type, exact_digits};
+use crate::expr::{Expr, common_type, exact_digits};
 use crate::plan::{JoinKind, Plan, Step, Timing};
 use crate::value::Type;
 
@@ -147,14 +147,9 @@ pub(crate) fn temporal(
         (Some(_), None) => return Err("the versioned table needs a column with a WATERMARK".into()),
     };
     let columns = right.columns.clone();
-    let plan = keyed(vec![left, right], kind, on, timing, |mut key| {
+    let plan = keyed(vec![left, right], kind, on, timing, |key| {
         // A cast that only widens keeps different keys different.
-        if let (ExprKind::Call(function, _), [inner]) = (&key.kind, key.operands())
-            && function.name() == "CAST"
-            && common_type(&inner.ty, &key.ty).as_ref() == Some(&key.ty)
-        {
-            key = inner;
-        }
+        let key = key.as_widened().unwrap_or(key);
         // Only an equation with a column of the primary key is accepted, once for each column.
         missing.extract_if(.., |n| key.as_column() == Some(*n)).count() > 0
     });

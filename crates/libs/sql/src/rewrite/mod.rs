@@ -12,5 +12,6 @@ pub(crate) mod order;
 pub(crate) mod prune;
 pub(crate) mod roles;
 pub(crate) mod scalar;
+pub(crate) mod simplify;
 mod slide;
 mod unique;

@@ -1,6 +1,6 @@
 //! Inspects and rearranges typed expressions.
 
-use crate::expr::{Expr, ExprKind};
+use crate::expr::{Expr, ExprKind, common_type};
 use crate::value::{Type, Value};
 
 pub(crate) fn column(index: usize, ty: &Type) -> Expr {
@@ -47,6 +47,12 @@ impl Expr {
 
     pub(crate) fn as_binary(&self) -> Option<(&'static str, &Self, &Self)> {
         if let (name, [a, b]) = self.as_call()? { Some((name, a, b)) } else { None }
+    }
+
+    /// The operand of a CAST to a type that holds all its values.
+    pub(crate) fn as_widened(&self) -> Option<&Self> {
+        let ("CAST", [inner]) = self.as_call()? else { return None };
+        (common_type(&inner.ty, &self.ty).as_ref() == Some(&self.ty)).then_some(inner)
     }
 
     /// A timestamp column plus a constant number of milliseconds.

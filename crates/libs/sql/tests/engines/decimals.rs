@@ -130,9 +130,9 @@ fn arithmetic_is_exact_or_an_overflow() {
     assert!(values > 35_000 && overflows > 2_000, "{values} values, {overflows} overflows");
 }
 
-/// `Log` also compares the changes with those of an engine that is restored from checkpoints.
+/// `Log` also compares the changes with those of an engine that continues from the stored state.
 #[test]
-fn aggregates_are_exact_after_retractions_and_checkpoints() {
+fn aggregates_are_exact_after_retractions_and_restarts() {
     for seed in 0..40 {
         let dice = Dice::new(seed);
         // With 30 rows, sums have up to 38 digits, and so have averages with their 6 places.

@@ -1,11 +1,13 @@
-//! Runs a query on our engine in three ways that must agree: for its final rows, for its changes, and
-//! for its changes while the engine is repeatedly replaced by one that is restored from checkpoints.
+//! Runs a query on our engine in ways that must agree: for its final rows, also in passes, for its changes, and
+//! for its changes while the engine repeatedly loses its cache, or is replaced by a new one.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::Arc;
 
 use quorate_sql::{
-    Catalog, Change, ChangeKind, Engine, Event, Limits, Query, Row, RunError, Type, Value, split,
+    Backend, Catalog, Change, ChangeKind, Engine, Event, Limits, MemoryBackend, Pass, Query, Row,
+    RunError, Type, Value, split,
 };
 use quorate_types::Rng;
 
@@ -34,8 +36,35 @@ impl Log {
     pub(crate) fn final_rows(&self, sql: &str) -> Checked<Table> {
         let query = self.catalog.query(sql)?;
         let changes = self.changes(&query, sql)?;
-        fold(&query, &changes)?;
+        let rows = fold(&query, &changes)?;
+        let mut passes = query.passes();
+        for _ in 0..passes.len().min(2) {
+            same_rows("in passes", &fold(&query, &self.run_passes(&query, &passes)?)?, &rows)?;
+            passes.reverse();
+        }
         Ok(changes.iter().map(|change| cells(&query, &change.row)).collect())
+    }
+
+    /// Reads the inputs one after another, as a node does.
+    fn run_passes(&self, query: &Query, passes: &[Pass]) -> Result<Vec<Change<Row>>, RunError> {
+        let mut engine = Engine::new(query, Limits::default());
+        for pass in passes {
+            engine.begin_pass(pass)?;
+            for (position, (stream, time, data)) in (1..).zip(&self.events) {
+                if pass.positions.contains(&(position as i64)) && pass.record_times.contains(time) {
+                    let (record_time, data) = (*time, data.as_bytes());
+                    engine.push(&Event {
+                        stream,
+                        position,
+                        record_time,
+                        data,
+                        ..Event::default()
+                    })?;
+                }
+            }
+        }
+        engine.finish()?;
+        Ok(std::iter::from_fn(|| engine.pop()).collect())
     }
 
     /// The rows that remain after all changes of a SELECT with EMIT CHANGES.
@@ -58,7 +87,11 @@ impl Log {
 
     fn run(&self, query: &Query, mut crashes: Option<Rng>) -> Result<Vec<Change<Row>>, RunError> {
         let mut engine = Engine::new(query, Limits::default());
-        let mut checkpoints = Vec::new();
+        let rows = Arc::new(MemoryBackend::default());
+        let backend: Arc<dyn Backend> = rows.clone();
+        if crashes.is_some() {
+            engine.attach(&backend)?;
+        }
         let mut changes = Vec::new();
         engine.advance(i64::MIN)?;
         for (position, (stream, time, data)) in (1..).zip(&self.events) {
@@ -74,15 +107,12 @@ impl Log {
             if let Some(rng) = &mut crashes
                 && rng.below(5) == 0
             {
-                let full = rng.below(5) == 0;
-                if full {
-                    checkpoints.clear();
-                }
-                checkpoints.push(engine.checkpoint(full));
+                rows.apply(engine.flush());
+                engine.evict(rng.below(4_000) as usize);
                 if rng.below(3) == 0 {
                     let before = (engine.counts(), engine.watermark());
                     engine = Engine::new(query, Limits::default());
-                    checkpoints.iter().try_for_each(|checkpoint| engine.restore(checkpoint))?;
+                    engine.attach(&backend)?;
                     assert_eq!((engine.counts(), engine.watermark()), before);
                 }
             }

@@ -2,7 +2,8 @@
 //!
 //! A query's memory can be taken back, so any tenant may use all that is free. When a query needs more,
 //! the tenant that holds most above its share loses: its largest queries are evicted, or the query is
-//! refused if it is that tenant's own.
+//! refused if it is that tenant's own. Before that, a persistent query takes the memory of interactive ones.
+//! Those never evict a persistent one.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -33,32 +34,42 @@ impl SqlMemory {
         self.bytes[kind as usize]
     }
 
-    /// Records a query's memory, and returns the queries that were evicted for it, with the bytes that
-    /// they held. `None` refuses it, and changes nothing. Interactive queries get half of `limit`.
-    pub(crate) fn resize(&mut self, id: u64, to: Held, limit: usize) -> Option<Vec<(u64, usize)>> {
+    /// Records a query's memory, and returns the queries that were evicted for it, with what they held.
+    /// `None` refuses it, and changes nothing. Interactive queries get half of `limit`.
+    pub(crate) fn resize(&mut self, id: u64, to: Held, limit: usize) -> Option<Vec<(u64, Held)>> {
         let before = self.set(id, to);
-        if to.bytes <= before.max(limit / GUARANTEED_FRACTION) {
-            return Some(Vec::new());
-        }
         let mut evicted = Vec::new();
-        let half = matches!(to.kind, QueryKind::Interactive).then_some((true, limit / 2));
-        for (is_of_kind, limit) in half.into_iter().chain([(false, limit)]) {
-            let counts = |held: &Held| !is_of_kind || held.kind as usize == to.kind as usize;
-            while (if is_of_kind { self.bytes(to.kind) } else { self.bytes.iter().sum() }) > limit {
-                let victim = self.victim(counts, limit);
-                let victim = victim.filter(|(_, held)| held.tenant.id() != to.tenant.id());
-                let Some((victim, held)) = victim else {
-                    self.set(id, Held { bytes: before, ..to });
-                    for (id, held) in evicted {
-                        self.set(id, held);
-                    }
-                    return None;
-                };
-                self.remove(victim);
-                evicted.push((victim, held));
-            }
+        if to.bytes <= before.max(limit / GUARANTEED_FRACTION) {
+            return Some(evicted);
         }
-        Some(evicted.into_iter().map(|(id, held)| (id, held.bytes)).collect())
+        let limit_of = |memory: &Self, kind| match kind {
+            QueryKind::Interactive => {
+                (limit / 2).min(limit.saturating_sub(memory.bytes(QueryKind::Persistent)))
+            }
+            QueryKind::Persistent => limit,
+        };
+        while self.bytes(to.kind) > limit_of(self, to.kind) {
+            let victim = self.victim(to.kind, limit_of(self, to.kind));
+            let Some((victim, held)) =
+                victim.filter(|(_, held)| held.tenant.id() != to.tenant.id())
+            else {
+                self.set(id, Held { bytes: before, ..to });
+                for (id, held) in evicted {
+                    self.set(id, held);
+                }
+                return None;
+            };
+            self.remove(victim);
+            evicted.push((victim, held));
+        }
+        while self.bytes.iter().sum::<usize>() > limit
+            && let Some((victim, held)) = self.victim(QueryKind::Interactive, limit / 2)
+            && held.bytes > limit / GUARANTEED_FRACTION
+        {
+            self.remove(victim);
+            evicted.push((victim, held));
+        }
+        Some(evicted)
     }
 
     /// Returns the bytes that the query held.
@@ -75,9 +86,10 @@ impl SqlMemory {
         before
     }
 
-    /// The largest query of the largest tenant that is above its share.
-    fn victim(&self, counts: impl Fn(&Held) -> bool, limit: usize) -> Option<(u64, Held)> {
-        let counted = || self.queries.iter().filter(|(_, held)| counts(held));
+    /// Among the queries of one kind, the largest of the largest tenant that is above its share.
+    fn victim(&self, kind: QueryKind, limit: usize) -> Option<(u64, Held)> {
+        let counted =
+            || self.queries.iter().filter(|(_, held)| held.kind as usize == kind as usize);
         // The tenant of a long query may be from a time with fewer namespaces, so the smallest share holds.
         let mut tenants = BTreeMap::new();
         for (_, held) in counted() {
@@ -103,31 +115,42 @@ mod tests {
         Held { tenant: Tenant::namespace(number, 2), kind, bytes }
     }
 
+    /// The ids of the evicted queries.
+    fn resize(memory: &mut SqlMemory, id: u64, to: Held) -> Option<Vec<u64>> {
+        memory.resize(id, to, 100).map(|evicted| evicted.into_iter().map(|(id, _)| id).collect())
+    }
+
     #[test]
     fn the_tenant_above_its_share_loses_memory_and_not_the_next_to_grow() {
-        let mut memory = SqlMemory::default();
+        let memory = &mut SqlMemory::default();
         for (id, bytes) in [(1, 20), (2, 50), (3, 30)] {
-            assert_eq!(memory.resize(id, of(1, Persistent, bytes), 100), Some(vec![]));
+            assert_eq!(resize(memory, id, of(1, Persistent, bytes)), Some(vec![]));
         }
-        assert_eq!(memory.resize(1, of(1, Persistent, 21), 100), None);
-        assert_eq!(memory.resize(4, of(2, Persistent, 10), 100), Some(vec![(2, 50)]));
-        assert_eq!(memory.resize(2, of(1, Persistent, 50), 100), None, "it cannot take it back");
-        assert_eq!(memory.resize(4, of(2, Persistent, 51), 100), None, "it would be the largest");
-        assert_eq!(
-            memory.resize(5, Held { tenant: Tenant::UNLIMITED, ..of(1, Interactive, 45) }, 100),
-            Some(vec![(3, 30)])
-        );
-        assert_eq!([Persistent, Interactive].map(|kind| memory.bytes(kind)), [30, 45]);
+        assert_eq!(resize(memory, 1, of(1, Persistent, 21)), None);
+        assert_eq!(resize(memory, 4, of(2, Persistent, 10)), Some(vec![2]));
+        assert_eq!(resize(memory, 2, of(1, Persistent, 50)), None, "it cannot take it back");
+        assert_eq!(resize(memory, 4, of(2, Persistent, 51)), None, "it would be the largest");
+    }
+
+    #[test]
+    fn an_interactive_query_never_costs_a_persistent_one_its_memory() {
+        let memory = &mut SqlMemory::default();
+        resize(memory, 1, of(1, Persistent, 60)).unwrap();
+        assert_eq!(resize(memory, 2, of(2, Interactive, 41)), None);
+        assert_eq!(resize(memory, 2, of(2, Interactive, 40)), Some(vec![]));
+        assert_eq!(resize(memory, 1, of(1, Persistent, 101)), None);
+        assert_eq!(resize(memory, 1, of(1, Persistent, 61)), Some(vec![2]));
+        assert_eq!([Persistent, Interactive].map(|kind| memory.bytes(kind)), [61, 0]);
     }
 
     #[test]
     fn the_half_for_interactive_queries_is_divided_too_and_a_refusal_evicts_nothing() {
-        let mut memory = SqlMemory::default();
-        memory.resize(1, of(2, Persistent, 50), 100).unwrap();
-        memory.resize(2, of(1, Interactive, 25), 100).unwrap();
-        memory.resize(3, of(1, Interactive, 24), 100).unwrap();
-        assert_eq!(memory.resize(4, of(2, Interactive, 30), 100), None);
+        let memory = &mut SqlMemory::default();
+        resize(memory, 1, of(2, Persistent, 50)).unwrap();
+        resize(memory, 2, of(1, Interactive, 25)).unwrap();
+        resize(memory, 3, of(1, Interactive, 24)).unwrap();
+        assert_eq!(resize(memory, 4, of(2, Interactive, 30)), None);
         assert_eq!(memory.bytes(Interactive), 49);
-        assert_eq!(memory.resize(4, of(2, Interactive, 10), 100), Some(vec![(2, 25)]));
+        assert_eq!(resize(memory, 4, of(2, Interactive, 10)), Some(vec![2]));
     }
 }

@@ -216,7 +216,10 @@ fn behind(
     } else if state.paused.is_some() {
         "lacks events from before its creation".to_owned()
     } else {
-        "is still reading the events from before its creation".to_owned()
+        format!(
+            "is still reading the events from before its creation, and has read {} %",
+            state.filled_percent
+        )
     };
     let next = match &state.paused {
         _ if min_position > last => {

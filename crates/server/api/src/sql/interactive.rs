@@ -76,7 +76,7 @@ impl Interactive {
         let views =
             state.delivery.as_ref().map(|delivery| delivery.views(query)).unwrap_or_default();
         let key = if query.is_updating() { query.key().unwrap_or_default() } else { &[] };
-        let memory_bytes = pool.limits().query_memory;
+        let memory_bytes = pool.limits().memory / 2;
         let header = pb::Header {
             columns: quorate_persistent_query::columns(query.columns()),
             continuous: query.is_continuous(),
@@ -131,9 +131,6 @@ impl Interactive {
         let after = self.work().position;
         let mut input = Input::new(node.clone(), &self.pool, events, after, self.follows_log_time)
             .resume_after(mem::take(&mut self.versions));
-        if !self.header.continuous {
-            input = input.bounded();
-        }
         input.set_views(mem::take(&mut self.views));
         let header = Part::Header(mem::take(&mut self.header));
         let header =
@@ -166,6 +163,11 @@ impl Interactive {
                 JobResult::End => return Ok(()),
                 JobResult::Job => {}
                 JobResult::Input => {
+                    if let Some(events) = self.work().next_events.take() {
+                        let after = self.work().position;
+                        *input =
+                            Input::new(node.clone(), &self.pool, events, after, false).bounded();
+                    }
                     self.end_batch(queue, input, &mut reported).await?;
                     let batch = self.next_batch(node, queue, input, &mut reported.progress).await?;
                     self.monitor.authorize(&batch)?;

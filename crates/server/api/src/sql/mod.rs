@@ -8,6 +8,7 @@ mod input;
 mod interactive;
 mod lookup;
 mod notes;
+mod passes;
 mod plan;
 mod query_state;
 mod resume;

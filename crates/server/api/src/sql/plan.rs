@@ -9,6 +9,7 @@ use crate::{
     sql::{
         grants,
         interactive::{Interactive, SelectOptions},
+        passes,
         query_state::StateOptions,
         resume::{self, Delivery},
         show,
@@ -127,8 +128,9 @@ impl Planner<'_> {
             return Ok(Planned::Responses(vec![ExecuteResponse { notes, ..response }]));
         }
         let parts = match statement {
-            Statement::Select(query) => {
+            Statement::Select(mut query) => {
                 self.lease.may_select()?;
+                query.use_keys();
                 let names = Vec::from_iter(query.views().into_iter().map(|input| input.name));
                 if first_behind(self.view, &names, self.request.min_position)?.is_some() {
                     return Ok(Planned::Behind(names, wanted));
@@ -136,7 +138,10 @@ impl Planner<'_> {
                 return Ok(Planned::Select(Box::new(self.select(&query, notes)?), wanted));
             }
             Statement::ShowStreams => return self.lease.may_select().map(|()| Planned::Streams),
-            Statement::Explain(query) => vec![Part::Text(query.explain())],
+            Statement::Explain(mut query) => {
+                query.use_keys();
+                vec![Part::Text(query.explain() + &passes::explain(&self.passes(&query)?))]
+            }
             Statement::Show(Object::Source) => show::names(&self.definitions, ObjectKind::Source),
             Statement::Show(Object::View) => show::names(&self.definitions, ObjectKind::View),
             Statement::Show(Object::Query) => show::queries(self.view)?,
@@ -190,12 +195,16 @@ impl Planner<'_> {
     /// Refuses the new version of a view if it counts events of which compaction has removed some. The
     /// state machine checks the other kinds of retention.
     fn check_compaction(&self, op: &Op, statement: &Statement) -> Result<(), Refusal> {
-        if let Op::CreateDefinition(create) = op
-            && let Statement::CreateMaterialized { name, or_replace: true, query, .. } = statement
-            && let Some(old) = self.definitions.get(name)
-&& let Some(state) = self.view.view_state(old.id).map_err(to_refusal)?
-// The statement of a view that runs replaces nothing.
-&& (state.paused.is_some() || create.definition.iter().any(|new| new.sql != old.sql || new.temporaries != old.temporaries))
+        let Op::CreateDefinition(create) = op else { return Ok(()) };
+        let Statement::CreateMaterialized { name, or_replace: true, query, .. } = statement else {
+            return Ok(());
+        };
+        let Some(old) = self.definitions.get(name) else { return Ok(()) };
+        let Some(state) = self.view.view_state(old.id).map_err(to_refusal)? else { return Ok(()) };
+        // The statement of a view that runs replaces nothing.
+        let mut new = create.definition.iter();
+        let differs = new.any(|new| new.sql != old.sql || new.temporaries != old.temporaries);
+        if (differs || state.paused.is_some())
             && !create.options.unwrap_or_default().skip_trimmed()
             && let Some(stream) = self.streams.first_compacted(query).map_err(to_refusal)?
         {
@@ -319,6 +328,13 @@ impl Planner<'_> {
         }
     }
 
+    fn passes(&self, query: &Query) -> Result<Vec<passes::LocatedPass>, Refusal> {
+        if query.is_continuous() {
+            return Ok(Vec::new());
+        }
+        passes::locate(&self.streams, query).map_err(to_refusal)
+    }
+
     fn select(&self, query: &Query, mut notes: Vec<String>) -> Result<Interactive, Refusal> {
         let ExecuteRequest { resume_token, include_late, .. } = self.request;
         let mut monitor = InputMonitor::new(self.api, self.call, &query.views());
@@ -330,7 +346,7 @@ impl Planner<'_> {
             None
         } else {
             notes.extend(monitor.positions_note());
-            PinnedRows::new(self.view, query.views(), self.call.budgets.view_timeout)?
+            PinnedRows::new(self.view, &query.views(), self.call.budgets.view_timeout)?
         };
         let mut inspector =
             Inspector::new(query, |name| self.inferred.iter().any(|source| source == name));
@@ -346,6 +362,7 @@ impl Planner<'_> {
             inspector,
             delivery: delivery.transpose()?,
             pinned,
+            passes: self.passes(query)?,
         };
         let selected = SelectOptions { inferred, notes, monitor, state };
         Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))

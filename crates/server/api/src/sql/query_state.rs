@@ -8,10 +8,10 @@ use prost::Message as _;
 use tokio::time::{Duration, Instant};
 
 use crate::{
-    sql::{notes, resume::Delivery, show::response, views::PinnedRows},
+    sql::{notes, passes::LocatedPass, resume::Delivery, show::response, views::PinnedRows},
     sql_pool::Lease,
 };
-use quorate_persistent_query::{Batch, Item, with_event};
+use quorate_persistent_query::{Batch, EventReader, Item, with_event};
 use quorate_proto::{
     command::v1::{Reason, Refusal, ViewChange},
     event::v1::RecordedEvent,
@@ -45,6 +45,8 @@ pub(super) struct StateOptions {
     pub(super) delivery: Option<Delivery>,
     /// Set if the query ends, and reads materialized views.
     pub(super) pinned: Option<PinnedRows>,
+    /// Empty if the query is continuous.
+    pub(super) passes: Vec<LocatedPass>,
 }
 
 /// The part of a query that jobs work on.
@@ -60,13 +62,20 @@ pub(super) struct QueryState {
     pub(super) include_late: bool,
     /// The last position that a query without EMIT CHANGES reads.
     pub(super) end: Option<u64>,
+    /// Its further passes, and the last position that the current one needs.
+    passes: VecDeque<LocatedPass>,
+    pass_end: u64,
+    /// The events of the current pass, until the caller has begun to read them.
+    pub(super) next_events: Option<EventReader>,
+    events: EventReader,
+    looks_rows_up: bool,
     /// The rest of the batch.
     pub(super) batch: Batch,
-    /// The rows of materialized views, which a query that ends reads before its events.
+    /// The rows of materialized views, which a pass reads before its events.
     pub(super) pinned: Option<PinnedRows>,
     /// The rest of their page.
     rows: VecDeque<(u64, ViewChange)>,
-    reads_events: bool,
+    reads_rows: bool,
     reads_views: bool,
     /// If it reads materialized views: the log time of its result, in milliseconds since 1970.
     result_time: Option<u64>,
@@ -112,12 +121,14 @@ impl QueryState {
         position: u64,
         options: StateOptions,
     ) -> Self {
-        let StateOptions { last, include_late, inspector, delivery, pinned } = options;
+        let StateOptions { last, include_late, inspector, delivery, pinned, passes } = options;
         // Events count only as far as the views include them.
         let last = pinned.as_ref().map_or(last, |pinned| pinned.position);
-        let reads_events = pinned.is_none() || !query.selections().is_empty();
-        let mut engine = Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
-            .paced(lease.pace());
+        let mut engine = Engine::new(query, Limits { memory_bytes }).paced(lease.pace());
+        let looks_rows_up = query.looks_rows_up();
+        if let Some(pinned) = pinned.as_ref().filter(|_| looks_rows_up) {
+            engine.set_view_rows(pinned.for_lookups());
+        }
         let takes_steps = query.is_continuous() && !query.is_stateless();
         let is_copying = takes_steps && query.is_updating() && !query.views().is_empty();
         if is_copying {
@@ -136,16 +147,21 @@ impl QueryState {
             lease,
             include_late,
             end: (!query.is_continuous()).then_some(last),
+            passes: passes.into(),
+            pass_end: if query.is_continuous() { u64::MAX } else { 0 },
+            next_events: None,
+            events: EventReader::new(query),
+            looks_rows_up,
             batch: Batch::default(),
             result_time: pinned.as_ref().map(|pinned| pinned.log_time_ms),
             pinned,
             rows: VecDeque::new(),
-            reads_events,
+            reads_rows: false,
             reads_views: !query.views().is_empty(),
             log_time: Some(i64::MIN),
             through: None,
             caught_up: false,
-            position: if reads_events { position } else { last },
+            position,
             finished: false,
             last_skipped: String::new(),
         }
@@ -163,7 +179,9 @@ impl QueryState {
             return Err(refusal(Reason::QueryFailed, message));
         }
         let end = self.end.unwrap_or(u64::MAX);
-        batch.events.retain(|event| event.write_position() <= end);
+        batch
+            .events
+            .retain(|event| event.write_position() <= end && event.position <= self.pass_end);
         if batch.partitions != self.batch.partitions {
             self.engine.set_partitions(batch.partitions.all());
         }
@@ -182,7 +200,8 @@ impl QueryState {
             self.result_time = u64::try_from(time).ok();
         }
         self.through = Some(batch.position.min(end));
-        self.caught_up = batch.caught_up || batch.position >= end;
+        // A query that ends has caught up after its last pass.
+        self.caught_up = batch.caught_up && self.end.is_none();
         self.batch = batch;
         Ok(())
     }
@@ -204,12 +223,8 @@ impl QueryState {
             } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
                 self.delivery.as_ref().map_or(Ok(()), Delivery::has_caught_up)?;
                 return Ok(JobResult::End);
-            } else if self.engine.is_done()
-                || (self.caught_up && self.end == Some(self.position) && self.batch.is_empty())
-            {
-                self.engine.finish().map_err(failure)?;
-                self.finished = true;
-                self.pinned = None;
+            } else if self.engine.is_done() || self.has_read_pass() {
+                self.next_pass()?;
             } else if self.push_next(output)? {
                 if began.elapsed() >= TIME_SLICE {
                     break;
@@ -236,16 +251,55 @@ impl QueryState {
         Ok(JobResult::Job)
     }
 
+    fn has_read_pass(&self) -> bool {
+        let is_at_end = self.end.is_some_and(|end| self.position >= end.min(self.pass_end));
+        is_at_end && !self.reads_rows && self.batch.is_empty()
+    }
+
+    /// Begins the next pass of a query that ends, or else gives its final rows.
+    fn next_pass(&mut self) -> Result<(), Refusal> {
+        let end = self.end.unwrap_or_default();
+        let Some(pass) = self.passes.pop_front().filter(|_| !self.engine.is_done()) else {
+            if !self.engine.is_done() || self.events.selections().is_empty() {
+                self.position = end;
+            }
+            self.engine.finish().map_err(failure)?;
+            self.caught_up = true;
+            self.finished = true;
+            self.pinned = None;
+            return Ok(());
+        };
+        let LocatedPass { inputs, positions, .. } = pass;
+        self.engine.begin_pass(&inputs).map_err(failure)?;
+        if let Some(pinned) = &mut self.pinned {
+            inputs.views.iter().for_each(|view| pinned.add(view));
+            self.reads_rows = true;
+        }
+        self.through = None;
+        self.position = if inputs.selections.is_empty() {
+            end
+        } else {
+            positions.start().saturating_sub(1).min(end)
+        };
+        self.pass_end = *positions.end();
+        self.next_events = Some(self.events.narrowed(inputs.selections));
+        Ok(())
+    }
+
     /// Passes the next input to the engine, or reads more rows. Returns false if the input is used up.
     fn push_next(&mut self, output: &mut Output) -> Result<bool, Refusal> {
         if let Some((view_id, row)) = self.rows.pop_front() {
             self.push_change(view_id, &row)?;
-        } else if let Some(pinned) = &mut self.pinned {
+        } else if let Some(pinned) = self.pinned.as_mut().filter(|_| self.reads_rows) {
             match pinned.next_page()? {
                 Some(rows) => self.rows = rows,
                 None => {
-                    self.pinned = None;
-                    self.caught_up = !self.reads_events;
+                    self.reads_rows = false;
+                    if !self.looks_rows_up
+                        && self.passes.iter().all(|pass| pass.inputs.views.is_empty())
+                    {
+                        self.pinned = None;
+                    }
                 }
             }
         } else if !self.slide()? {
@@ -353,14 +407,17 @@ impl QueryState {
             && let Some(stream) = self.engine.slowest_partition()
             && self.engine.has_open_windows()
         {
-            notes.push(notes::of_partition(stream));
+            notes.push(notes::of_partition(&stream));
             self.has_noted_partition = true;
         }
         ExecuteResponse { notes, ..self.respond(Part::Progress(self.progress())) }
     }
 
-    /// Names the likely cause of a lack of memory, or of too much work.
+    /// Names the cause of a failed lookup, and the likely one of a lack of memory or of too much work.
     pub(super) fn with_cause(&self, mut refusal: Refusal) -> Refusal {
+        if let Some(unreadable) = self.pinned.as_ref().and_then(PinnedRows::take_failure) {
+            return unreadable;
+        }
         if let Some(join) = self.keyless_join.as_ref()
             && refusal.reason() == Reason::QueryLimit
         {
@@ -407,10 +464,10 @@ fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Refusal> 
 fn failure(error: RunError) -> Refusal {
     let message = error.to_string();
     match error {
-        RunError::StateLimit { limit } | RunError::MemoryLimit { limit } => {
+        RunError::MemoryLimit { limit } => {
             let message = format!(
-                "the query needs more than {limit} bytes of memory: use a window or a filter, or \
-                 raise --sql-query-memory"
+                "the query needs more than {limit} bytes of memory: make it a materialized view, whose \
+                 state is on disk, or raise --sql-memory"
             );
             refusal(Reason::QueryLimit, message).with("limit", limit)
         }
@@ -423,6 +480,8 @@ fn failure(error: RunError) -> Refusal {
         RunError::Evaluation { position, .. } => {
             refusal(Reason::QueryFailed, message).with("position", position)
         }
-        RunError::Interrupted | RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),
+        RunError::Interrupted | RunError::ForeignState | RunError::Unreadable => {
+            refusal(Reason::QueryFailed, message)
+        }
     }
 }

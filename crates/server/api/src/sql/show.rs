@@ -89,14 +89,16 @@ pub(crate) fn materialized_notes(
     name: &str,
 ) -> Result<Vec<String>, Refusal> {
     let listed = views(api, view)?;
-    let notes = listed.iter().filter(|(query, ..)| query.name == name).map(|(query, status, lag)| {
+    let versions = listed.iter().filter(|(query, ..)| query.name == name);
+    let notes = versions.map(|(query, status, lag)| {
         let pb::ViewStatus { rows, bytes, position, .. } = status;
         let state = state(query);
-let reason = &query.reason;
-        let separator = if reason.is_empty() { "" } else { "; " };
-        format!(
-            "{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms{separator}{reason}"
-        )
+        let note =
+            format!("{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms");
+        match delay(query) {
+            Some(reason) => format!("{note}; {reason}"),
+            None => note,
+        }
     });
     let current = listed.iter().find(|(query, ..)| query.name == name);
     let omissions = current.and_then(|(query, ..)| query.omissions.clone()).unwrap_or_default();
@@ -119,11 +121,20 @@ pub(crate) fn replacement_hint(view: &View, sql: &str) -> Result<String, Refusal
     }))
 }
 
-/// Why a query is paused, or else what its result lacks beyond the listed counts.
+/// Why a query is paused, or how far a view has filled.
+fn delay(query: &pb::QueryStatus) -> Option<String> {
+    if !query.reason.is_empty() {
+        return Some(query.reason.clone());
+    }
+    let filling = query.view.filter(|view| !view.ready)?;
+    Some(format!("it has read {} % of the log", filling.filled_percent))
+}
+
+/// That, or else what the query's result lacks beyond the listed counts.
 fn reason(query: &pb::QueryStatus) -> Value {
     let omissions = query.omissions.clone().unwrap_or_default();
-    if !query.reason.is_empty() {
-        text(&query.reason)
+    if let Some(reason) = delay(query) {
+        text(&reason)
     } else if omissions.failed > 0 && query.view.is_none() {
         text("a materialized view that it reads uses NULL for failed expressions")
     } else if !omissions.slowest_partition.is_empty() {

@@ -162,6 +162,20 @@ impl Streams<'_> {
         Ok(notes)
     }
 
+    /// The size of the streams that a source reads, in bytes. Of a prefix, a full page of streams counts as
+    /// larger than anything else.
+    pub(super) fn stored_bytes(&self, selection: &Selection) -> Result<u64, StoreError> {
+        let names = if selection.prefix {
+            self.names(&selection.stream, DEFAULT_PAGE_SIZE)?
+        } else {
+            self.readable(&selection.stream)?
+        };
+        if selection.prefix && names.len() >= DEFAULT_PAGE_SIZE as usize {
+            return Ok(u64::MAX);
+        }
+        names.iter().map(|name| self.view.stream_bytes(name)).sum()
+    }
+
     /// A stream of which a query counts each event, although compaction has removed some. Of a prefix,
     /// only one page of streams is checked.
     pub(super) fn first_compacted(&self, query: &Query) -> Result<Option<String>, StoreError> {

@@ -6,7 +6,7 @@
 use core::fmt;
 use std::{
     collections::VecDeque,
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use bytes::Bytes;
@@ -27,10 +27,14 @@ use quorate_proto::{
     sql::v1::Progress,
 };
 use quorate_replica::to_refusal;
-use quorate_sql::ViewInput;
+use quorate_sql::{ViewInput, ViewRows};
 use quorate_state_machine::{Rights, StoredEvent, VIEW_KEY_BYTES_MAX, View};
+use quorate_store::StoreError;
+use quorate_types::lock;
 
-/// The most rows that are read at once, and their approximate size in bytes.
+/// The rows in the first page and in the largest, and their approximate size in bytes. A LIMIT often needs
+/// only the first.
+const FIRST_PAGE_ROWS: usize = 32;
 const PAGE_ROWS_MAX: usize = 1_000;
 const PAGE_BYTES: usize = 128 << 10;
 
@@ -42,75 +46,150 @@ struct UnreadRange {
     id: u64,
     start: Bytes,
     end: Option<Vec<u8>>,
+    is_descending: bool,
 }
 
 /// The rows that a SELECT has yet to read, all from one state.
 pub(super) struct PinnedRows {
-    view: View,
+    state: Arc<PinnedState>,
     ranges: VecDeque<UnreadRange>,
+    page_rows: usize,
     /// The lowest position of the views.
     pub(super) position: u64,
     /// The log time at that position, in milliseconds since 1970.
     pub(super) log_time_ms: u64,
     life: Duration,
-    /// Lets [`PinnedRows::expiry`] see whether these rows were dropped.
-    held: Arc<()>,
+}
+
+/// That state, in which joins also look rows up.
+struct PinnedState {
+    view: View,
+    failure: Mutex<Option<StoreError>>,
+}
+
+impl PinnedState {
+    fn visit(
+        &self,
+        id: u64,
+        prefix: &[u8],
+        is_whole_key: bool,
+        visit: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        if prefix.len() > VIEW_KEY_BYTES_MAX {
+            return Ok(());
+        } else if is_whole_key {
+            self.view.view_row(id, prefix)?.map(|row| visit(&row));
+            return Ok(());
+        }
+        // No further column of a key begins with this byte.
+        let end = [prefix, &[u8::MAX]].concat();
+        let mut next = Some(Bytes::copy_from_slice(prefix));
+        while let Some(start) = next {
+            let page = self.view.view_rows(id, &start, Some(&end), PAGE_ROWS_MAX, PAGE_BYTES)?;
+            next = if page.rows.iter().all(|(_, row)| visit(row)) { page.next } else { None };
+        }
+        Ok(())
+    }
+}
+
+impl ViewRows for PinnedState {
+    fn look_up(
+        &self,
+        id: u64,
+        prefix: &[u8],
+        is_whole_key: bool,
+        visit: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> bool {
+        let Err(error) = self.visit(id, prefix, is_whole_key, visit) else { return true };
+        *lock(&self.failure) = Some(error);
+        false
+    }
 }
 
 impl PinnedRows {
     /// `None` without inputs. The query must read the rows within `life`.
     pub(super) fn new(
         view: &View,
-        inputs: Vec<ViewInput>,
+        inputs: &[ViewInput],
         life: Duration,
     ) -> Result<Option<Self>, Refusal> {
-        let mut ranges = VecDeque::new();
         let mut reached = Vec::new();
-        for ViewInput { id, name, ranges: keys } in inputs {
-            if let Some(state) = view.view_state(id).map_err(to_refusal)? {
-                reached.push((state.position, result_time_ms(view, &name, &state)?));
+        for ViewInput { id, name, .. } in inputs {
+            if let Some(state) = view.view_state(*id).map_err(to_refusal)? {
+                reached.push((state.position, result_time_ms(view, name, &state)?));
             }
-            // No key lies between a longer bound and this beginning of it.
-            let cut = |mut key: Vec<u8>| {
-                key.truncate(VIEW_KEY_BYTES_MAX + 1);
-                key
-            };
-            let keys = keys.into_iter().map(|(start, end)| (cut(start), end.map(cut)));
-            let keys = keys.filter(|(start, end)| end.as_ref().is_none_or(|end| start < end));
-            ranges.extend(keys.map(|(start, end)| UnreadRange {
-                id,
-                start: Bytes::from(start),
-                end,
-            }));
         }
         Ok(reached.into_iter().min().map(|(position, log_time_ms)| Self {
-            view: view.clone(),
-            ranges,
+            state: Arc::new(PinnedState { view: view.clone(), failure: Mutex::new(None) }),
+            ranges: VecDeque::new(),
+            page_rows: FIRST_PAGE_ROWS,
             position,
             log_time_ms,
             life,
-            held: Arc::default(),
         }))
+    }
+
+    /// Lets [`PinnedRows::next_page`] read the keys that the query needs of a view.
+    pub(super) fn add(&mut self, input: &ViewInput) {
+        let ViewInput { id, is_descending, .. } = *input;
+        // No key lies between a longer bound and this beginning of it.
+        let cut = |key: &Vec<u8>| key[..key.len().min(VIEW_KEY_BYTES_MAX + 1)].to_vec();
+        let keys = input.ranges.iter().map(|(start, end)| (cut(start), end.as_ref().map(cut)));
+        let mut keys =
+            Vec::from_iter(keys.filter(|(start, end)| end.as_ref().is_none_or(|end| start < end)));
+        if is_descending {
+            keys.reverse();
+        }
+        self.ranges.extend(keys.into_iter().map(|(start, end)| UnreadRange {
+            id,
+            start: start.into(),
+            end,
+            is_descending,
+        }));
     }
 
     /// The next rows as insertions, each with the id of its view; `None` after the last.
     pub(super) fn next_page(&mut self) -> Result<Option<VecDeque<(u64, ViewChange)>>, Refusal> {
-        let Some(UnreadRange { id, start, end }) = self.ranges.pop_front() else { return Ok(None) };
-        let page = self.view.view_rows(id, &start, end.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES);
+        let Some(mut range) = self.ranges.pop_front() else { return Ok(None) };
+        let id = range.id;
+        let read = if range.is_descending { View::view_rows_back } else { View::view_rows };
+        let page = read(
+            &self.state.view,
+            id,
+            &range.start,
+            range.end.as_deref(),
+            self.page_rows,
+            PAGE_BYTES,
+        );
         let page = page.map_err(to_refusal)?;
-        let position = self.position;
+        self.page_rows = PAGE_ROWS_MAX.min(2 * self.page_rows);
         if let Some(next) = page.next {
-            self.ranges.push_front(UnreadRange { id, start: next, end });
+            if range.is_descending {
+                range.end = Some([&next[..], &[0]].concat());
+            } else {
+                range.start = next;
+            }
+            self.ranges.push_front(range);
         }
+        let position = self.position;
         let insertion = |(_, after)| (id, ViewChange { after, position, ..ViewChange::default() });
         Ok(Some(page.rows.into_iter().map(insertion).collect()))
+    }
+
+    pub(super) fn for_lookups(&self) -> Arc<dyn ViewRows> {
+        self.state.clone()
+    }
+
+    /// Why a lookup has failed, if one has.
+    pub(super) fn take_failure(&self) -> Option<Refusal> {
+        lock(&self.state.failure).take().map(to_refusal)
     }
 
     /// Completes if these rows still exist at the end of their life. Their state keeps replaced rows in
     /// memory and on disk, so a client that stops reading must not hold it indefinitely.
     pub(super) fn expiry(&self) -> impl Future<Output = Refusal> + use<> {
         let life = self.life;
-        let held = Arc::downgrade(&self.held);
+        let held = Arc::downgrade(&self.state);
         let end = Instant::now() + life;
         async move {
             sleep_until(end).await;
@@ -202,10 +281,13 @@ impl InputMonitor {
         let positions = self.views.iter().filter_map(|view| Some((view.position?, &view.name)));
         let (lowest, behind) = positions.clone().min()?;
         let (highest, ahead) = positions.max()?;
-        (lowest < highest).then(|| format!(
-"materialized view {behind:?} is at position {lowest}, but {ahead:?} at {highest}; for the \
-                 result of one position, make this query a materialized view"
-))
+        if lowest == highest {
+            return None;
+        }
+        Some(format!(
+            "materialized view {behind:?} is at position {lowest}, but {ahead:?} at {highest}; for the \
+             result of one position, make this query a materialized view"
+        ))
     }
 
     /// As [`InputMonitor::notes`], for the newest state and the caller's present rights, if a check is due.

@@ -98,6 +98,7 @@ impl Node {
         }
         let number = dice.between(0, self.owners.len() as i64 - 1) as usize;
         let owner = &mut self.owners[number];
+        owner.set_cache_bytes(dice.pick(&[0, 2_000, 1 << 20]));
         let (view, now_ms, mut has_read) = (self.harness.view(), self.harness.now_ms, false);
         // A view commits what log time has changed only after an interval, which this clock has passed.
         let now = Instant::ZERO.after(Duration::from_secs(60 * self.turns));

@@ -17,7 +17,9 @@ use prost::Message as _;
 
 use arc_swap::ArcSwapOption;
 
-use crate::limits::event_space::{EventLimit, EventLimits, REPORT_TTL, SPACE_FACTOR};
+use crate::limits::event_space::{
+    APPEND_MARGIN_BYTES, EventLimit, EventLimits, REPORT_TTL, SPACE_FACTOR,
+};
 use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
@@ -152,6 +154,15 @@ pub(crate) fn adds_data(entry: &Entry) -> bool {
     }
 }
 
+/// Whether the owner of a stored query commits, or resumes it.
+const fn is_work_of_query(op: &command::Op) -> bool {
+    match op {
+        command::Op::CommitQuery(_) | command::Op::CommitQueries(_) => true,
+        command::Op::ResumeQuery(resume) => resume.epoch != 0,
+        _ => false,
+    }
+}
+
 /// The last check of a member's disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpaceReport {
@@ -234,8 +245,13 @@ impl Shortages {
             let message = "the leader lacks disk space, and waits to hand over: try again";
             return Some(refusal(Reason::Overloaded, message).with("node_id", self.own_id));
         }
+        let decisive = self.decisive_member(raft, |node| self.events.space_of(node));
+        if is_work_of_query(&op)
+            && let Err(refusal) = self.events.admit_query(decisive)
+        {
+            return Some(refusal);
+        }
         if policy(&op).adds_events() {
-            let decisive = self.decisive_member(raft, |node| self.events.space_of(node));
             return self.events.take(command.len(), decisive).err();
         }
         None
@@ -321,6 +337,11 @@ fn clear_margin(needed: u64) -> u64 {
     (needed / 8).min(CLEAR_BYTES_MAX)
 }
 
+/// The free space that is enough, in bytes.
+fn wanted(needed: u64, was_short: bool) -> u64 {
+    needed.saturating_add(if was_short { clear_margin(needed) } else { 0 })
+}
+
 /// The state of the guard.
 #[derive(Debug)]
 pub(crate) struct SpaceGuard {
@@ -358,7 +379,10 @@ impl SpaceGuard {
     ) -> Option<Shortage> {
         let node = self.node;
         let needed = self.needed;
-        self.short = self.spare(now, free, needed, self.short, measure_reusable).is_none();
+        if free < wanted(needed, self.short) {
+            self.measure(now, measure_reusable);
+        }
+        self.short = self.spare(free, needed, self.short).is_none();
         self.short.then(|| Shortage { node, free, reusable: self.known_reusable(), needed })
     }
 
@@ -370,32 +394,30 @@ impl SpaceGuard {
         measure_reusable: impl FnOnce() -> u64,
     ) -> Option<EventLimit> {
         let needed = self.events_need();
-        let spare = self.spare(now, free, needed, self.rejects_events, measure_reusable);
-        self.rejects_events = spare.is_none();
-        if free >= needed && spare.is_some() {
+        // Space within the state's file must also let stored queries resume.
+        let is_plenty =
+            needed == 0 || free >= needed.saturating_add(APPEND_MARGIN_BYTES + CLEAR_BYTES_MAX);
+        if is_plenty {
             self.reusable = None;
+        } else {
+            self.measure(now, measure_reusable);
         }
+        let spare = self.spare(free, needed, self.rejects_events);
+        self.rejects_events = spare.is_none();
         let spare = spare.map_or(0, |spare| spare.max(EVENT_SPARE_BYTES_MIN));
         let is_near = needed > 0 && free < needed.saturating_add(BURST_BYTES);
         is_near.then_some(EventLimit { needed, spare })
     }
 
-    /// The space beyond `needed`, in bytes; `None` if there is too little.
-    fn spare(
-        &mut self,
-        now: Instant,
-        free: u64,
-        needed: u64,
-        was_short: bool,
-        measure_reusable: impl FnOnce() -> u64,
-    ) -> Option<u64> {
-        let wanted = needed.saturating_add(if was_short { clear_margin(needed) } else { 0 });
-        if free >= wanted {
-            return Some(free - wanted);
-        }
+    fn measure(&mut self, now: Instant, measure_reusable: impl FnOnce() -> u64) {
         if self.reusable.is_none_or(|(at, _)| now.since(at) >= REUSABLE_CHECK_INTERVAL) {
             self.reusable = Some((now, measure_reusable()));
         }
+    }
+
+    /// The space beyond `needed`, in bytes; `None` if there is too little.
+    fn spare(&self, free: u64, needed: u64, was_short: bool) -> Option<u64> {
+        let wanted = wanted(needed, was_short);
         // The log grows in its own files, however much space the state's file has.
         let for_log = free.checked_sub(wanted / 4)?;
         Some(free.saturating_add(self.known_reusable()).checked_sub(wanted)?.min(for_log))

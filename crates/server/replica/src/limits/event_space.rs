@@ -15,6 +15,9 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId};
 /// The disk space that a byte of an entry may take: in the log, and in the state with its garbage.
 pub(crate) const SPACE_FACTOR: u64 = 4;
 
+/// Stored queries leave this much of the spare bytes to appends, so that they pause first.
+pub(crate) const APPEND_MARGIN_BYTES: u64 = 32 << 20;
+
 /// How long a report is valid; nodes repeat it every second.
 pub(crate) const REPORT_TTL: Duration = Duration::from_secs(5);
 
@@ -86,6 +89,21 @@ impl EventLimits {
     /// What events may take of a node's disk: until its next report, and then according to its last.
     pub(crate) fn space_of(&self, node: NodeId) -> (u64, u64) {
         self.0.get(&node).map_or((u64::MAX, u64::MAX), |report| (report.left, report.limit.spare))
+    }
+
+    /// Refuses the work of stored queries with `NO_SPACE` if the `decisive` node has little left for events.
+    pub(crate) fn admit_query(&self, decisive: NodeId) -> Result<(), Refusal> {
+        let Some(limit) = self.of(decisive).filter(|limit| limit.spare < APPEND_MARGIN_BYTES)
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "the disk of node {decisive} is nearly full, and stored queries leave the rest to appends: free \
+             disk space there, trim streams, or drop a materialized view"
+        );
+        Err(refusal(Reason::NoSpace, message)
+            .with("node_id", decisive)
+            .with("reserved_bytes", limit.needed))
     }
 
     /// Takes the space for a command of this many bytes that adds events, if the `decisive` node has any

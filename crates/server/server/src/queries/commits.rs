@@ -13,7 +13,9 @@ use tokio::{
 
 use quorate_net::{Budget, Resource, Tenant};
 use quorate_persistent_query::EntrySize;
-use quorate_proto::command::v1::{CommitQueries, CommitQuery, Refusal, command::Op, outcome};
+use quorate_proto::command::v1::{
+    CommitQueries, CommitQuery, Reason, Refusal, command::Op, outcome,
+};
 use quorate_replica::Handle;
 use quorate_state_machine::SHARED_COMMITS_MAX;
 use quorate_types::lock;
@@ -70,7 +72,7 @@ impl Proposer {
     }
 
     /// Proposes a command. Returns whether it is known to be applied, and fails if the state machine
-    /// refuses it.
+    /// refuses it, or with `NO_SPACE`.
     pub(super) async fn propose(&self, tenant: Tenant, op: Op) -> Result<bool, Refusal> {
         let commit = match op {
             Op::CommitQuery(commit) if commit.progress.is_some() => commit,
@@ -109,11 +111,17 @@ impl Proposer {
         let mut bytes = 0;
         let mut events = 0;
         let mut changes = 0;
+        let mut state = 0;
         for Waiting { commit, .. } in waiting.iter().take(SHARED_COMMITS_MAX) {
             bytes += commit.encoded_len();
             events += commit.events.len();
             changes += commit.changes.len();
-            if count > 0 && (bytes > size.bytes || events > size.events || changes > size.rows()) {
+            state += commit.state.len();
+            let fits = bytes <= size.bytes
+                && events <= size.events
+                && changes <= size.rows()
+                && state <= size.state_rows();
+            if count > 0 && !fits {
                 break;
             }
             count += 1;
@@ -164,7 +172,7 @@ impl Proposer {
             (Err(refusal), _) => {
                 tracing::debug!(error = refusal.message, "a query cannot commit yet");
                 self.node.metrics().record_sql_commit_failure();
-                return Ok(false);
+                return if refusal.reason() == Reason::NoSpace { Err(refusal) } else { Ok(false) };
             }
         }
         Ok(true)

@@ -1,9 +1,8 @@
 //! Runs this node's share of the persistent queries (decision 22).
 //!
 //! The decisions are those of `quorate_persistent_query::Owner`; this file gives each owner its
-//! threads, its input and its proposals. `commits.rs` proposes their
-//! commands. A query that lacks memory is paused, and its
-//! next owner resumes it when it has reserved that memory.
+//! threads, its input and its proposals. `commits.rs` proposes their commands. A query that lacks memory
+//! or disk space is paused, and its next owner resumes it once there is enough.
 
 mod commits;
 
@@ -45,6 +44,10 @@ const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 const MEMORY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// A query that was not paused for this long starts with the first delay again.
 const MEMORY_DELAY_RESET: Duration = Duration::from_secs(600);
+
+/// An idle query with more memory than this wakes so often, to shrink its cache for new queries.
+const IDLE_CACHE_BYTES: usize = 256 << 10;
+const IDLE_CACHE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The persistent queries of a node.
 #[derive(Debug)]
@@ -163,16 +166,32 @@ impl PersistentQueries {
         let lease = self.pool.persistent(tenant);
         let running = lease.unless_evicted(self.drive(&query, tenant, &lease));
         let Err(refusal) = for_tenant(tenant, running).await else { return };
-        let needed = lease.shortage();
-        drop(lease);
-        let next = match needed {
-            Some(bytes) => format!("the query resumes by itself when it can have {bytes} bytes"),
-            None => "then run RESUME QUERY".to_owned(),
+        let node = self.node.directory().node_id;
+        let message = &refusal.message;
+        let (reason, awaited_bytes) = match lease.shortage() {
+            Some(bytes) => (
+                format!(
+                    "node {node}: {message}; the query resumes by itself when it can have {bytes} bytes"
+                ),
+                bytes,
+            ),
+            // Its next owner needs no more memory, but the leader refuses to resume it without space.
+            None if refusal.reason() == Reason::NoSpace => {
+                (format!("{message}; the query then resumes by itself"), 1)
+            }
+            None => (format!("node {node}: {message}; then run RESUME QUERY"), 0),
         };
-        let reason = format!("node {}: {}; {next}", self.node.directory().node_id, refusal.message);
-        let pause = Owner::pause(&query, &reason, needed.unwrap_or(0) as u64);
-        // Repeat until the pause is applied or refused. `propose` delays each attempt.
-        while matches!(self.proposer.propose(tenant, pause.clone()).await, Ok(false)) {}
+        drop(lease);
+        let pause = Owner::pause(&query, &reason, awaited_bytes as u64);
+        while matches!(self.propose_despite_full_disk(tenant, pause.clone()).await, Ok(false)) {}
+    }
+
+    /// Like [`Proposer::propose`], but a lack of disk space is a reason to try again. Each attempt is delayed.
+    async fn propose_despite_full_disk(&self, tenant: Tenant, op: Op) -> Result<bool, Refusal> {
+        match self.proposer.propose(tenant, op).await {
+            Err(refusal) if refusal.reason() == Reason::NoSpace => Ok(false),
+            other => other,
+        }
     }
 
     /// Waits until the lease has the memory that a query lacked, and resumes the query. Returns how much
@@ -194,8 +213,12 @@ impl PersistentQueries {
         let query_id = if query.is_view() { query.id } else { 0 };
         let resume =
             Op::ResumeQuery(ResumeQuery { name, epoch, query_id, ..ResumeQuery::default() });
-        while !self.proposer.propose(tenant, resume.clone()).await? {}
-        tracing::info!(query = query.name, epoch, "resuming a query that waited for memory");
+        while !self.propose_despite_full_disk(tenant, resume.clone()).await? {}
+        tracing::info!(
+            query = query.name,
+            epoch,
+            "resuming a query that waited for memory or disk space"
+        );
         Ok(reserved)
     }
 
@@ -241,7 +264,8 @@ impl PersistentQueries {
                 reserved = self.resume(query, tenant, lease).await?;
                 is_waiting = false;
             }
-            let owner = held.owner.take().expect("each step returns it");
+            let mut owner = held.owner.take().expect("each step returns it");
+            owner.set_cache_bytes(lease.cache_bytes());
             let (owner, step) = self.step(lease, owner, started.elapsed()).await?;
             let owner = held.owner.insert(owner);
             is_loaded_again |= owner.counts().is_none();
@@ -259,7 +283,11 @@ impl PersistentQueries {
                 OwnerStep::Stop => return Ok(()),
                 OwnerStep::Propose(op) => {
                     unless_damaged(self.api.pace(&[&query.name, &query.streams.output]).await)?;
-                    self.proposer.propose(tenant, op).await?;
+                    if is_waiting || matches!(op, Op::PauseQuery(_)) {
+                        self.propose_despite_full_disk(tenant, op).await?;
+                    } else {
+                        self.proposer.propose(tenant, op).await?;
+                    }
                 }
                 OwnerStep::Read { after, until, from_feed } => {
                     // The owner has processed all events, so it holds what it needs.
@@ -280,7 +308,10 @@ impl PersistentQueries {
                     if !query.is_view() {
                         sleep_until(next_read).await;
                     }
-                    let read = match until.map(|at| started + Duration::from_nanos(at.as_nanos())) {
+                    let due = until.map(|at| started + Duration::from_nanos(at.as_nanos()));
+                    let shrinks = (owner.memory_bytes() > IDLE_CACHE_BYTES)
+                        .then(|| Instant::now() + IDLE_CACHE_INTERVAL);
+                    let read = match due.or(shrinks) {
                         Some(until) => timeout_at(until, input.next()).await.ok(),
                         None => Some(input.next().await),
                     };

@@ -25,8 +25,8 @@ const CONNECTION_BYTES: u64 = 24 << 10;
 const STREAM_BYTES: u64 = 20 << 10;
 
 /// The settings whose defaults a limit lowers, each with the bytes that one of its units takes. The
-/// last two are parts of `sql_memory`.
-pub(crate) const SIZED: [(&str, u64); 9] = [
+/// last one is a part of `sql_memory`.
+pub(crate) const SIZED: [(&str, u64); 8] = [
     ("index_memory", 1),
     ("buffer_memory", 1),
     ("sql_memory", 1),
@@ -34,7 +34,6 @@ pub(crate) const SIZED: [(&str, u64); 9] = [
     ("connections_max", CONNECTION_BYTES),
     ("streams_max", STREAM_BYTES),
     ("calls_max", 16 << 10),
-    ("sql_query_memory", 0),
     ("sql_queries_max", 0),
 ];
 
@@ -59,7 +58,6 @@ impl Config {
             index_memory: self.part(4, all.index_memory),
             buffer_memory: self.part(16, all.buffer_memory).max(buffers_min),
             sql_memory: self.part(8, all.sql_memory).max(32 * MIB),
-            sql_query_memory: self.part(16, all.sql_query_memory).max(16 * MIB),
             unauthenticated_memory: self.part(32, all.unauthenticated_memory).max(4 * MIB),
             connections_max: count(128 << 10, all.connections_max),
             streams_max: count(56 << 10, all.streams_max),
@@ -111,7 +109,6 @@ impl Config {
             self.connections_max as u64,
             self.streams_max as u64,
             self.calls_max as u64,
-            self.sql_query_memory,
             self.sql_queries_max as u64,
         ]
     }

@@ -13,7 +13,6 @@ pub(crate) fn start(config: &Config) {
             index_memory = mib(config.index_memory),
             buffer_memory = mib(config.buffer_memory),
             sql_memory = mib(config.sql_memory),
-            sql_query_memory = mib(config.sql_query_memory),
             unauthenticated_memory = mib(config.unauthenticated_memory),
             connections_max = config.connections_max,
             streams_max = config.streams_max,

@@ -261,16 +261,11 @@ settings! {
     ///
     /// At least 1.
     sql_queries_max: usize = "128", value("N");
-    /// Memory for all SQL queries; interactive ones get at most half.
+    /// Memory for all SQL queries; interactive ones get at most half, and the caches of stored ones a quarter.
     ///
     /// At least 16 MiB.
     #[serde(deserialize_with = "bytes_text")]
     sql_memory: u64 = "512MiB", bytes();
-    /// Memory for one interactive SQL query.
-    ///
-    /// At least 1 MiB.
-    #[serde(deserialize_with = "bytes_text")]
-    sql_query_memory: u64 = "128MiB", bytes();
     /// Maximum number of client connections; the calls of further ones are refused.
     ///
     /// At least 1. The limit of open files may lower it.

@@ -368,7 +368,6 @@ impl Config {
         Ok(SqlLimits {
             queries_max: self.sql_queries_max,
             memory: bytes("--sql-memory", self.sql_memory, 16)?,
-            query_memory: bytes("--sql-query-memory", self.sql_query_memory, 1)?,
         })
     }
 

@@ -18,7 +18,7 @@ pub const RELEASED_LEVEL: u32 = 2;
 
 /// The draft of each level from [`FIRST_LEVEL`] on. Each change of an unreleased level takes the next number, and a
 /// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
-const DRAFTS: [u32; (FEATURE_LEVEL - FIRST_LEVEL + 1) as usize] = [19];
+const DRAFTS: [u32; (FEATURE_LEVEL - FIRST_LEVEL + 1) as usize] = [20];
 
 /// The lowest level that this program applies. Data of level 2 comes along only by a backup.
 pub const FIRST_LEVEL: u32 = 3;

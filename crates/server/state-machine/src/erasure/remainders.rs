@@ -126,9 +126,9 @@ fn list_readers(row: &mut ErasureRow, queries: &mut Vec<roster::Assignment>) {
             let outputs =
                 Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
             let copies = if query.is_view() {
-                "the rows and checkpoints of this materialized view"
+                "the rows and the state of this materialized view"
             } else {
-                "its checkpoints and its output"
+                "its state and its output"
             };
             let then = if outputs.is_empty() { "erase again" } else { "delete and erase " };
             let detail =

@@ -7,6 +7,8 @@
 //! A cluster that began on release 0.1 converted some rows only when a command next used them. The
 //! first steps finish that work. The last ones add the fields of level 3.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -62,6 +64,26 @@ struct OldErasures {
     are_queued: bool,
 }
 
+/// The field that a query's row no longer has.
+#[derive(Clone, PartialEq, prost::Message)]
+struct OldQuery {
+    /// The sequence number at which the checkpoints begin that a new owner loads.
+    #[prost(uint64, tag = "5")]
+    chain_from: u64,
+}
+
+/// A part of a query's checkpoint, under the sequence number of its command.
+#[derive(Clone, PartialEq, prost::Message)]
+struct OldChunk {
+    /// The sequence number of the checkpoint's first part.
+    #[prost(uint64, tag = "1")]
+    from: u64,
+    #[prost(bool, tag = "2")]
+    is_last: bool,
+    #[prost(bytes = "bytes", tag = "3")]
+    data: Bytes,
+}
+
 /// Completes the load of a backup into `store`, and converts its state if release 0.2 made it.
 ///
 /// # Errors
@@ -100,6 +122,8 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
         limits.operations = WRITE_LIMITS.operations;
     }
     group::count_waiting(&mut buffer)?;
+    // A pause saves the row of a query without its old fields.
+    keep_last_checkpoints(&mut buffer)?;
     pause_readers_of_topics(&mut buffer)?;
     usage::settle(&mut buffer)?;
     let finished = buffer.finish();
@@ -190,6 +214,33 @@ fn pause_readers_of_topics(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreErro
                 );
                 sql::pause(buffer, query.id, &reason, sql::Pause::Draining)?;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Release 0.2 stored a query's state as a chain of checkpoints. Only the query's plan can read those, so
+/// its next owner turns them into rows. This step leaves just the complete ones: the key of each part is
+/// the sequence number of its checkpoint and then its own, and the value is its data.
+fn keep_last_checkpoints(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut complete = BTreeSet::new();
+    // The last part of a checkpoint comes first.
+    for (key, value) in rows_of(buffer, Table::QueryState)?.into_iter().rev() {
+        let mut fields = Fields::of_key(&key);
+        let id = fields.u64()?;
+        let sequence = fields.u64()?;
+        let Some(query) = buffer.load::<OldQuery>(&Key::of(Table::Query).u64(id))? else {
+            // The query was dropped, and its sweep is unfinished.
+            sql::remove(buffer, id);
+            continue;
+        };
+        let OldChunk { from, is_last, data } = decode(value)?;
+        buffer.delete(key);
+        if is_last {
+            complete.insert((id, from));
+        }
+        if from >= query.chain_from && complete.contains(&(id, from)) {
+            buffer.put(Key::of(Table::QueryState).u64(id).u64(from).u64(sequence), data);
         }
     }
     Ok(())

@@ -231,11 +231,10 @@ const OBJECTS: &[Object] = &[
                 })
             },
             |handle| {
-                let (query_id, epoch, state) = (handle.id, handle.id, "s".into());
                 Op::CommitQuery(command::CommitQuery {
-                    query_id,
-                    epoch,
-                    state,
+                    query_id: handle.id,
+                    epoch: handle.id,
+                    state: vec![command::StateChange { key: "k".into(), value: Some("s".into()) }],
                     ..Default::default()
                 })
             },

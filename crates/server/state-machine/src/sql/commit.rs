@@ -1,9 +1,9 @@
-//! Commits of persistent queries: position, checkpoint and output take effect together.
+//! Commits of persistent queries: position, state and output take effect together.
 //!
-//! Each command of an owner has the next sequence number, under which its chunk of the checkpoint is
-//! stored. A commit that is too large for one entry has several parts. They are staged with their
-//! output until the last one arrives; further commands then append that output, a chunk each. Parts
-//! of a former owner's unfinished commit are never read, and a timer deletes them.
+//! Each command of an owner has the next sequence number. A commit that is too large for one entry has
+//! several parts. Their state and output are staged under those numbers until the last one arrives;
+//! further commands then apply them, a part each. Parts of a former owner's unfinished commit are never
+//! read, and a timer deletes them.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,7 +12,7 @@ use super::{
     query_row::{
         CHUNK_OVERHEAD_BYTES, QueryRow, Staged, discard, output_key, query_key, state_key,
     },
-    roster::Roster,
+    roster::{Assignment, Roster},
     versions, view_commit,
     view_rows::VIEW_CHANGES_MAX,
 };
@@ -24,11 +24,12 @@ use crate::core::{
 };
 use quorate_proto::{
     command::v1::{
-        CommitQueries, CommitQuery, Done, Origin, Outcome, Refusal, outcome::Result as Answer,
+        CommitQueries, CommitQuery, Done, Origin, Outcome, Refusal, StateChange,
+        outcome::Result as Answer,
     },
-    event::v1::AppendRequest,
+    event::v1::{AppendRequest, Event},
 };
-use quorate_store::StoreError;
+use quorate_store::{Rows, StoreError};
 use quorate_types::plant;
 
 /// The most commits that share an entry.
@@ -44,16 +45,14 @@ const POLICY: Policy<'static> = Policy {
     streams: &[],
 };
 
-/// A part of a checkpoint.
+/// What a part of a commit does beside the rows of a view. Release 0.2 staged an `AppendRequest`, whose
+/// events have the same tag.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Chunk {
-    /// The sequence number of the checkpoint's first part.
-    #[prost(uint64, tag = "1")]
-    from: u64,
-    #[prost(bool, tag = "2")]
-    is_last: bool,
-    #[prost(bytes = "bytes", tag = "3")]
-    data: Bytes,
+struct Effects {
+    #[prost(message, repeated, tag = "2")]
+    events: Vec<Event>,
+    #[prost(message, repeated, tag = "1000")]
+    state: Vec<StateChange>,
 }
 
 /// The owner reads the effect from the state, as it must after an unknown outcome anyway.
@@ -76,7 +75,7 @@ impl Command for CommitQuery {
         }
         view_commit::check_form(self)?;
         // The query's stream is in the state, so the events are checked with a placeholder.
-        if self.events.is_empty() { Ok(()) } else { output(self, "any").check() }
+        if self.events.is_empty() { Ok(()) } else { output(&self.events, "any").check() }
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
@@ -97,26 +96,21 @@ impl Command for CommitQuery {
         }
         // A command stores the next part, unless the last commit has work left. Then the command
         // must be empty, and does one step of that work.
-        let append = if !row.has_pending_output() {
+        if !row.has_pending_output() {
             if !view_commit::store(buffer, &roster, query, &mut row, self)? {
                 buffer.save(query_key(id), &row);
                 return done(Done {});
             }
-            store(buffer, &mut row, self, &query.streams.output)
+            if !stage(buffer, &mut row, self) {
+                take_effect(buffer, call, query, &self.state, &self.events)?;
+            }
         } else if !is_empty(self) {
             return Err(invalid("the output of the last commit is not appended yet").into());
         } else if row.is_folding {
             view_commit::fold(buffer, &mut row, id)?;
-            None
         } else {
-            Some(take_output(buffer, &mut row, id)?)
-        };
-        if let Some(append) = append {
-            let appended = append.apply(buffer, call);
-            let is_planted = buffer.config.planted_panic == Some(PlantedPanic::RefusedOutput);
-            assert!(appended.is_ok() || !is_planted, "{}", PlantedPanic::MESSAGE);
-            // `pause_if_refused` pauses the query.
-            appended?;
+            let Effects { state, events } = take_staged(buffer, &mut row, id)?;
+            take_effect(buffer, call, query, &state, &events)?;
         }
         row.sequence += 1;
         buffer.save(query_key(id), &row);
@@ -150,8 +144,11 @@ impl Command for CommitQueries {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        let rows: usize =
-            self.commits.iter().map(|part| part.changes.len() + part.events.len()).sum();
+        let rows: usize = self
+            .commits
+            .iter()
+            .map(|part| part.changes.len() + part.events.len() + part.state.len())
+            .sum();
         if self.commits.len() > SHARED_COMMITS_MAX || rows > VIEW_CHANGES_MAX {
             return Err(invalid("`commits` has too many commits or rows for one entry"));
         }
@@ -176,17 +173,35 @@ fn is_empty(part: &CommitQuery) -> bool {
         && part.progress.is_none()
 }
 
-fn output(part: &CommitQuery, stream: &str) -> AppendRequest {
-    AppendRequest { stream: stream.to_owned(), events: part.events.clone(), ..Default::default() }
+fn output(events: &[Event], stream: &str) -> AppendRequest {
+    AppendRequest { stream: stream.to_owned(), events: events.to_vec(), ..Default::default() }
 }
 
-/// Stores a part of a commit. Returns its output if that can be appended at once.
-fn store(
+fn take_effect(
     buffer: &mut WriteBuffer<'_>,
-    row: &mut QueryRow,
-    part: &CommitQuery,
-    stream: &str,
-) -> Option<AppendRequest> {
+    call: &Origin,
+    query: &Assignment,
+    state: &[StateChange],
+    events: &[Event],
+) -> Result<(), Error> {
+    for StateChange { key, value } in state {
+        match value {
+            Some(value) => buffer.put_copy(state_key(query.id, key), value),
+            None => buffer.delete(state_key(query.id, key)),
+        }
+    }
+    if !events.is_empty() {
+        let appended = output(events, &query.streams.output).apply(buffer, call);
+        let is_planted = buffer.config.planted_panic == Some(PlantedPanic::RefusedOutput);
+        assert!(appended.is_ok() || !is_planted, "{}", PlantedPanic::MESSAGE);
+        // `pause_if_refused` pauses the query.
+        appended?;
+    }
+    Ok(())
+}
+
+/// Records a part of a commit. Returns whether its effects wait for further commands.
+fn stage(buffer: &mut WriteBuffer<'_>, row: &mut QueryRow, part: &CommitQuery) -> bool {
     let id = part.query_id;
     let sequence = row.sequence;
     let is_last = part.progress.is_some();
@@ -197,27 +212,18 @@ fn store(
         Some(abandoned) => discard(buffer, id, abandoned.from..sequence),
         None => {}
     }
-    let chunk = Chunk { from: staged.from, is_last, data: part.state.clone() };
-    buffer.save(state_key(id, sequence), &chunk);
-    staged.bytes += part.state.len() as u64 + CHUNK_OVERHEAD_BYTES;
-    let mut append = (!part.events.is_empty()).then(|| output(part, stream));
     let waits = !is_last || staged.output_to > 0;
     plant!(OutputBeforeCommit => let waits = false);
-    if let Some(append) = append.take_if(|_| waits) {
-        buffer.save(output_key(id, sequence), &append);
+    if waits && !(part.events.is_empty() && part.state.is_empty()) {
+        let effects = Effects { events: part.events.clone(), state: part.state.clone() };
+        buffer.save(output_key(id, sequence), &effects);
         staged.output_to = sequence + 1;
-        staged.output_bytes += append.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;
+        staged.output_bytes += effects.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;
     }
     let Some(progress) = part.progress.clone() else {
         row.staged = Some(staged);
-        return append;
+        return waits;
     };
-    if part.full {
-        discard(buffer, id, row.chain_from..staged.from);
-        row.chain_from = staged.from;
-        row.chain_bytes = 0;
-    }
-    row.chain_bytes += staged.bytes;
     row.output_from = staged.from;
     row.output_to = staged.output_to;
     row.progress = progress;
@@ -226,15 +232,15 @@ fn store(
     row.recovered_at = part.recovered_at;
     row.cursors.clone_from(&part.cursors);
     row.commit_time = Some(buffer.time_of_day().to_timestamp());
-    append
+    waits
 }
 
-/// Removes the first chunk of committed output.
-fn take_output(
+/// Removes the first staged part of the last commit.
+fn take_staged(
     buffer: &mut WriteBuffer<'_>,
     row: &mut QueryRow,
     id: u64,
-) -> Result<AppendRequest, StoreError> {
+) -> Result<Effects, StoreError> {
     let end = output_key(id, row.output_to);
     let first = buffer.scan(&output_key(id, row.output_from), Some(&end)).next();
     let (key, value) = first.ok_or_else(|| miscounted("results of a query"))??;
@@ -251,29 +257,22 @@ impl View {
         owned.then(|| QueryRow::load(self.reader().as_ref(), id)).transpose()
     }
 
-    /// A checkpoint of an existing query, and the `from` of the next one. The first has `from` 0.
-    pub fn query_checkpoint(
-        &self,
-        id: u64,
-        from: u64,
-    ) -> Result<Option<(Vec<u8>, u64)>, StoreError> {
-        let row = QueryRow::load(self.reader().as_ref(), id)?;
-        let start = state_key(id, from.max(row.chain_from));
-        let end = state_key(id, u64::MAX);
-        let mut checkpoint = Vec::new();
-        let mut begun = None;
-        for stored in self.reader().scan(&start, Some(&end)) {
-            let (key, value) = stored?;
-            let chunk: Chunk = write_buffer::decode(value)?;
-            // Another checkpoint begins, so any earlier chunks were those of an abandoned commit.
-            if begun.replace(chunk.from) != Some(chunk.from) {
-                checkpoint.clear();
-            }
-            checkpoint.extend_from_slice(&chunk.data);
-            if chunk.is_last {
-                return Ok(Some((checkpoint, last_number(&key)?.saturating_add(1))));
-            }
-        }
-        Ok(None)
+    /// A row of a query's state. It is that of the last commit unless [`QueryRow::has_pending_output`].
+    pub fn query_state_row(&self, id: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.reader().get(&state_key(id, key))
+    }
+
+    /// Such rows from `start` until before `end`, from the last one on if `backwards`.
+    pub fn query_state_rows(&self, id: u64, start: &[u8], end: &[u8], backwards: bool) -> Rows<'_> {
+        let prefix_bytes = state_key(id, b"").len();
+        let start = state_key(id, start);
+        let end = state_key(id, end);
+        let reader = self.reader();
+        let rows = if backwards {
+            reader.scan_back(&start, Some(&end))
+        } else {
+            reader.scan(&start, Some(&end))
+        };
+        Box::new(rows.map(move |row| row.map(|(key, value)| (key.slice(prefix_bytes..), value))))
     }
 }

@@ -1,6 +1,6 @@
 //! The SQL catalog, and the state of persistent queries and materialized views (decision 22).
 //!
-//! Nothing here parses SQL or runs a query: statements are texts, and checkpoints and rows are bytes.
+//! Nothing here parses SQL or runs a query: statements are texts, and state and rows are bytes.
 //! `catalog.rs` has the definitions, `roster.rs` the node that owns each query, and `commit.rs` what
 //! owners store. `inputs.rs` records what happens to their input. A materialized view is a query
 //! whose output is rows by key (`view_rows.rs`), with a log of their changes (`view_log.rs`).
@@ -30,7 +30,7 @@ pub use commit::SHARED_COMMITS_MAX;
 pub use omissions::SKIPPED_POSITIONS_KEPT;
 pub(crate) use pause::{Pause, pause};
 pub use query_row::QueryRow;
-pub(crate) use query_row::{has_dropped_rows, sweep, sweep_view};
+pub(crate) use query_row::{has_dropped_rows, remove, sweep, sweep_view};
 pub(crate) use quota::resume_waiting;
 pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;

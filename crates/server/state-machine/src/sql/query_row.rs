@@ -1,6 +1,6 @@
 //! What a persistent query has committed, and the deletion of what it no longer needs.
 //!
-//! Timers delete replaced checkpoints, abandoned commits and dropped queries, a bounded part each.
+//! Timers delete abandoned commits and dropped queries, a bounded part each.
 
 use core::ops::Range;
 
@@ -37,13 +37,7 @@ pub struct QueryRow {
     /// The query's options.
     #[prost(message, required, tag = "3")]
     pub options: QueryOptions,
-    /// The size of the checkpoints that a new owner loads, in bytes.
-    #[prost(uint64, tag = "4")]
-    pub chain_bytes: u64,
-    /// The sequence number at which these checkpoints start.
-    #[prost(uint64, tag = "5")]
-    pub(super) chain_from: u64,
-    /// The chunks of committed output that are not appended yet are in `output_from..output_to`.
+    /// The committed parts whose state and output are not applied yet are in `output_from..output_to`.
     #[prost(uint64, tag = "6")]
     pub(super) output_from: u64,
     #[prost(uint64, tag = "7")]
@@ -98,19 +92,16 @@ pub(super) struct Staged {
     /// The sequence number of the commit's first part.
     #[prost(uint64, tag = "2")]
     pub(super) from: u64,
-    /// The size of the commit's checkpoint so far.
-    #[prost(uint64, tag = "3")]
-    pub(super) bytes: u64,
-    /// The sequence number after the commit's last part with output; 0 if there is none.
+    /// The sequence number after the commit's last part with state or output; 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub(super) output_to: u64,
-    /// The size of that output with its rows.
+    /// The size of those parts with their rows.
     #[prost(uint64, tag = "5")]
     pub(super) output_bytes: u64,
 }
 
 impl QueryRow {
-    /// Whether committed output has to be appended, or changes have to be folded, before the next commit.
+    /// Whether committed parts have to be applied, or changes folded, before the owner may continue.
     #[must_use]
     pub const fn has_pending_output(&self) -> bool {
         self.output_from < self.output_to || self.is_folding
@@ -129,12 +120,12 @@ impl QueryRow {
     ) -> Result<u64, StoreError> {
         let Some(staged) = self.staged.take() else { return Ok(0) };
         discard(buffer, id, staged.from..self.sequence);
-        let mut bytes = staged.bytes + staged.output_bytes;
+        let mut bytes = staged.output_bytes;
         if let Some(mut view) = ViewMeta::find(buffer, id)? {
             bytes += view.abandon(buffer, id);
             view.save(buffer, id);
         }
-        Ok(bytes + (self.sequence - staged.from) * CHUNK_OVERHEAD_BYTES)
+        Ok(bytes)
     }
 
     /// The row of a query that is in the roster.
@@ -156,50 +147,28 @@ pub(super) fn query_key(id: u64) -> Key {
     Key::of(Table::Query).u64(id)
 }
 
-pub(super) fn state_key(id: u64, sequence: u64) -> Key {
-    Key::of(Table::QueryState).u64(id).u64(sequence)
+pub(super) fn state_key(id: u64, key: &[u8]) -> Key {
+    Key::of(Table::QueryState).u64(id).raw(key)
 }
 
 pub(super) fn output_key(id: u64, sequence: u64) -> Key {
     Key::of(Table::QueryOutput).u64(id).u64(sequence)
 }
 
-/// Deletes the rows of a dropped query.
-pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
-    let row = QueryRow::load(buffer, id)?;
-    discard(buffer, id, row.chain_from..row.sequence);
+/// Deletes a dropped query, and schedules the deletion of its rows.
+pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) {
     buffer.delete(query_key(id));
     buffer.delete(trimmed_key(id));
-    if view_rows::exists(buffer, id)? {
-        view_rows::remove(buffer, id);
-    }
-    forget_payer(buffer, id)
+    view_rows::remove(buffer, id);
 }
 
-/// Forgets the namespace of a dropped query after its last chunk and row.
-fn forget_payer(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
-    if buffer.get(&query_key(id))?.is_some() || view_rows::exists(buffer, id)? {
-        return Ok(());
-    }
-    let first = buffer.scan_prefix(Key::of(Table::QueryState).u64(id)).next().transpose()?;
-    if first.is_some() { Ok(()) } else { payers::forget(buffer, Table::QueryState, id) }
-}
-
-/// Whether a dropped query still has checkpoints, output or the rows of a view. Queries that were created
+/// Whether a dropped query still has state, output or the rows of a view. Queries that were created
 /// after the entry with this number do not count, so new ones cannot prolong a wait.
 pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, entry: u64) -> Result<bool, StoreError> {
-    // Each chunk of output has one of a checkpoint, and both are deleted together.
-    for table in [Table::View, Table::QueryState] {
-        let mut start = Key::of(table);
-        let end = Key::of(table).prefix().end;
-        loop {
-            let first = buffer.scan(&start, end.as_deref()).next().transpose()?;
-            let Some((key, _)) = first else { break };
-            let id = Fields::of_key(&key).u64()?;
-            if creating_entry(id) <= entry && buffer.get(&query_key(id))?.is_none() {
-                return Ok(true);
-            }
-            start = Key::of(table).u64(id + 1);
+    for row in buffer.scan_prefix(Key::of(Table::View)) {
+        let id = Fields::of_key(&row?.0).u64()?;
+        if creating_entry(id) <= entry && buffer.get(&query_key(id))?.is_none() {
+            return Ok(true);
         }
     }
     Ok(false)
@@ -234,15 +203,14 @@ pub(crate) fn sweep(
         if rest > from && buffer.counts_overhead() && is_spent(buffer) {
             break;
         }
-        buffer.delete(state_key(id, rest));
         buffer.delete(output_key(id, rest));
         rest += 1;
     }
     discard(buffer, id, rest..to);
-    forget_payer(buffer, id)
+    Ok(())
 }
 
-/// Handles the timer of a materialized view that was dropped, or whose commit was abandoned.
+/// Handles the timer of a dropped query, or of a view whose commit was abandoned.
 pub(crate) fn sweep_view(
     buffer: &mut WriteBuffer<'_>,
     key: &[u8],
@@ -251,5 +219,9 @@ pub(crate) fn sweep_view(
     buffer.clear_timer(deadline, TimerKind::ViewSweep, key);
     let id = Fields::of_value(key).u64()?;
     view_rows::continue_sweep(buffer, id)?;
-    forget_payer(buffer, id)
+    if view_rows::exists(buffer, id)? {
+        Ok(())
+    } else {
+        payers::forget(buffer, Table::QueryState, id)
+    }
 }

@@ -90,6 +90,11 @@ impl View {
         Ok(Vec::from_iter(load(reader, &topic_key(topic))?))
     }
 
+    /// The size of a stream's retained events, in bytes.
+    pub fn stream_bytes(&self, stream: &str) -> Result<u64, StoreError> {
+        Ok(load_stream(self.reader().as_ref(), stream)?.describe(stream)?.bytes)
+    }
+
     /// Whether compaction has removed events of a stream.
     pub fn stream_has_gaps(&self, stream: &str) -> Result<bool, StoreError> {
         Ok(load_stream(self.reader().as_ref(), stream)?.has_gaps())

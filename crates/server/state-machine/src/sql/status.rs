@@ -194,7 +194,7 @@ fn resume(buffer: &mut WriteBuffer<'_>, request: &ResumeQuery, id: u64) -> Resul
     let old = row.options;
     let new = request.options.unwrap_or_default();
     row.options = QueryOptions {
-        max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
+        max_state_bytes: None,
         max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
         skip_trimmed: new.skip_trimmed.or(old.skip_trimmed),
         skip_position: new.skip_position.or(old.skip_position),
@@ -297,7 +297,7 @@ impl View {
                 late_stream: query.streams.late.clone(),
                 options: Some(row.options),
                 progress: Some(progress),
-                checkpoint_bytes: row.chain_bytes,
+                checkpoint_bytes: row.progress.state_bytes,
                 commit_time: row.commit_time,
                 view,
             });

@@ -10,7 +10,7 @@ use quorate_proto::{
     command::v1::{
         AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition,
         CreateDefinitions, DropDefinition, ExpireSessions, ExpiredSession, PauseQuery,
-        QueryStreams, Reason, ResumeQuery, command::Op,
+        QueryStreams, Reason, ResumeQuery, StateChange, command::Op,
     },
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
     sql::v1::{
@@ -72,36 +72,37 @@ fn with_query() -> Harness {
     h
 }
 
-/// The next command of the owner, with `text` as its state and as the type of an event.
+/// The next command of the owner, with `text` as a key of its state and as the type of an event.
 fn part(h: &Harness, text: &str) -> CommitQuery {
     let Assignment { id, epoch, .. } = assignments(h)[0];
     let event = (!text.is_empty()).then(|| Event { r#type: text.into(), ..Event::default() });
+    let row = StateChange { key: text.to_owned().into(), value: Some("value".into()) };
     CommitQuery {
         query_id: id,
         epoch,
         sequence: h.view().owned_query(id, epoch).unwrap().unwrap().sequence,
-        state: text.to_owned().into(),
+        state: Vec::from_iter((!text.is_empty()).then_some(row)),
         events: event.into_iter().collect(),
         ..CommitQuery::default()
     }
 }
 
-fn last(h: &Harness, text: &str, full: bool) -> Op {
-    Op::CommitQuery(CommitQuery { progress: Some(Progress::default()), full, ..part(h, text) })
+fn last(h: &Harness, text: &str) -> Op {
+    Op::CommitQuery(CommitQuery { progress: Some(Progress::default()), ..part(h, text) })
 }
 
-/// The checkpoints, and the output.
+/// The keys of the state, and the output.
 fn committed(h: &Harness) -> [String; 2] {
-    let (mut checkpoints, mut from) = (Vec::new(), 0);
-    while let Some((bytes, next)) = h.view().query_checkpoint(1, from).unwrap() {
-        checkpoints.push(String::from_utf8_lossy(&bytes).into_owned());
-        from = next;
-    }
-    let events = h.view().events("q", 0, usize::MAX, usize::MAX).unwrap();
-    [checkpoints.join(" "), events.into_iter().map(|event| event.r#type).collect()]
+    let view = h.view();
+    let keys = view.query_state_rows(1, b"", &[255], false).map(|row| row.unwrap().0);
+    let events = view.events("q", 0, usize::MAX, usize::MAX).unwrap();
+    [
+        keys.map(|key| String::from_utf8_lossy(&key).into_owned()).collect(),
+        events.into_iter().map(|event| event.r#type).collect(),
+    ]
 }
 
-/// Lets the timers of one entry fire, and counts the chunks that are left.
+/// Lets the timers of one entry fire, and counts the rows of state and staged parts that are left.
 fn sweep(h: &mut Harness) -> usize {
     h.now_ms += 10;
     h.apply(Op::AdvanceTime(AdvanceTime {}));
@@ -226,10 +227,10 @@ fn queries_are_spread_evenly_and_only_those_of_a_lost_node_move() {
 #[test]
 fn commands_of_a_former_owner_and_repeated_ones_change_nothing() {
     let mut h = with_query();
-    let first = last(&h, "a", false);
+    let first = last(&h, "a");
     h.apply(first.clone());
     h.apply(first);
-    let (late, epoch) = (last(&h, "b", false), assignments(&h)[0].epoch);
+    let (late, epoch) = (last(&h, "b"), assignments(&h)[0].epoch);
     offer(&mut h, 1);
     let before = h.state();
     h.apply(late);
@@ -241,31 +242,33 @@ fn commands_of_a_former_owner_and_repeated_ones_change_nothing() {
 #[test]
 fn a_commit_of_several_parts_takes_effect_with_the_last_or_never() {
     let mut h = with_query();
-    h.apply(last(&h, "a", false));
+    h.apply(last(&h, "a"));
     h.apply(Op::CommitQuery(part(&h, "lost")));
     offer(&mut h, 1);
     h.apply(Op::CommitQuery(part(&h, "b")));
     assert_eq!(committed(&h), ["a", "a"]);
-    h.apply(last(&h, "c", false));
-    assert_eq!(h.refused(last(&h, "early", false)).reason(), Reason::InvalidArgument);
+    h.apply(last(&h, "c"));
+    assert_eq!(h.refused(last(&h, "early")).reason(), Reason::InvalidArgument);
     for output in ["ab", "abc"] {
         offer(&mut h, 1);
         h.apply(Op::CommitQuery(part(&h, "")));
-        assert_eq!(committed(&h), ["a bc", output]);
+        assert_eq!(committed(&h), [output, output]);
     }
     assert_eq!(sweep(&mut h), 3);
 }
 
 #[test]
-fn replaced_checkpoints_are_deleted_a_few_per_entry() {
+fn a_commit_deletes_rows_of_the_state_and_a_drop_deletes_the_rest_in_the_background() {
     let mut h = with_query();
-    for _ in 0..100 {
-        h.apply(last(&h, "a", false));
+    for key in ["a", "b", "c"] {
+        h.apply(last(&h, key));
     }
-    h.apply(last(&h, "all", true));
-    assert_eq!(committed(&h)[0], "all");
-    assert_eq!([sweep(&mut h), sweep(&mut h)], [37, 1]);
-    assert_eq!(h.machine.next_timer(), None);
+    let state = vec![StateChange { key: "b".into(), value: None }];
+    let progress = Some(Progress::default());
+    h.apply(Op::CommitQuery(CommitQuery { state, progress, ..part(&h, "") }));
+    assert_eq!(committed(&h)[0], "ac");
+    change(&mut h, remove(ObjectKind::Query, "q"));
+    assert_eq!(sweep(&mut h), 0);
 }
 
 /// Arbitrary commands rarely have the right id, epoch and sequence number, so these get them.
@@ -281,7 +284,7 @@ fn fuzz_commits_of_an_owner_leave_nothing_after_a_drop() {
             let op = match rng.below(6) {
                 0 => Op::CommitQuery(CommitQuery { query_id, epoch, sequence, ..any }),
                 1 => Op::CommitQuery(part(&h, "a")),
-                2 => last(&h, "b", rng.below(3) == 0),
+                2 => last(&h, "b"),
                 3 => {
                     h.apply(Op::PauseQuery(PauseQuery { name: "q".into(), ..Default::default() }));
                     Op::ResumeQuery(ResumeQuery { name: "q".into(), ..Default::default() })
@@ -328,6 +331,7 @@ fn a_trim_reaches_exactly_the_queries_that_read_the_stream() {
     for n in 1..ids.len() {
         change(&mut h, remove(ObjectKind::Query, &format!("q{n}")));
     }
+    sweep(&mut h);
     assert!(h.state().keys().all(|key| key[0] < Table::Definition as u8));
 }
 
@@ -336,11 +340,11 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
     for stream in ["q", "late-q"] {
         let mut h = with_query();
         let event = Event { r#type: "a".into(), stream: stream.into(), ..Event::default() };
-        let commit = |h: &Harness| {
+        let commit = |h: &Harness, key| {
             let (events, progress) = (vec![event.clone()], Some(Progress::default()));
-            Op::CommitQuery(CommitQuery { events, progress, ..part(h, "a") })
+            Op::CommitQuery(CommitQuery { events, progress, ..part(h, key) })
         };
-        h.apply(commit(&h));
+        h.apply(commit(&h, "a"));
         let stream = stream.to_owned();
         h.apply(Op::DeleteStream(DeleteStreamRequest {
             stream: stream.clone(),
@@ -350,7 +354,7 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
             stream: stream.clone(),
             ..Default::default()
         }));
-        h.apply(commit(&h));
+        h.apply(commit(&h, "b"));
         let status = h.view().queries(&ListQueriesRequest::default()).unwrap();
         assert_eq!(status.queries[0].state(), QueryState::Paused);
         assert!(status.queries[0].reason.starts_with("erasure 1 is removing"), "{status:?}");
@@ -360,8 +364,8 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
             sweep(&mut h);
         }
         change(&mut h, Op::ResumeQuery(ResumeQuery { name: "q".into(), ..Default::default() }));
-        h.apply(commit(&h));
-        assert_eq!(committed(&h)[0], "a a");
+        h.apply(commit(&h, "b"));
+        assert_eq!(committed(&h)[0], "ab");
         assert_eq!(h.view().stream_bounds(&stream).unwrap().last, 1);
     }
 }

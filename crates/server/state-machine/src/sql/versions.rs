@@ -140,7 +140,8 @@ pub(super) fn remove(
         let query = roster.queries.remove(at);
         inputs::index(buffer, roster, &query)?;
     }
-    query_row::remove(buffer, id)
+    query_row::remove(buffer, id);
+    Ok(())
 }
 
 /// Makes the query at this place of the roster the current version of its view, if it is a replacement

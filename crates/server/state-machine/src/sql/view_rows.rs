@@ -34,7 +34,7 @@ const VIEW_PREFIX_BYTES: usize = 9;
 /// A page of the rows of a materialized view.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewPage {
-    /// The encoded keys, ascending, each with its row as JSON.
+    /// The encoded keys, in the order of the read, each with its row as JSON.
     pub rows: Vec<(Bytes, Bytes)>,
     /// The key with which the next page starts; `None` if this one is the last.
     pub next: Option<Bytes>,
@@ -45,6 +45,8 @@ pub struct ViewPage {
 pub(super) struct KeyBounds<'a> {
     pub(super) start: &'a [u8],
     pub(super) end: Option<&'a [u8]>,
+    /// Whether they are read from the last to the first.
+    pub(super) backwards: bool,
 }
 
 impl KeyBounds<'_> {
@@ -104,7 +106,7 @@ enum Phase {
     /// The overlay and the last chunks of the changelog belong to a commit that will never be
     /// finished. A sweep deletes them before the next commit begins.
     Abandoned,
-    /// The view was dropped. A sweep deletes all its rows, and then its metadata.
+    /// The query was dropped, which need not be a view. A sweep deletes all its rows, and then this metadata.
     Dropped,
 }
 
@@ -326,7 +328,15 @@ impl ViewMeta {
     ) -> Result<bool, StoreError> {
         let ranges = match self.phase() {
             Phase::Dropped => {
-                vec![row_key(id, b"").prefix(), overlay_key(id, b"").prefix(), chunks_from(id, 0)]
+                // In the order of their keys, because the sweep remembers only one.
+                let tables = [
+                    Table::QueryState,
+                    Table::QueryOutput,
+                    Table::ViewData,
+                    Table::ViewOverlay,
+                    Table::ViewLog,
+                ];
+                tables.map(|table| Key::of(table).u64(id).prefix()).into()
             }
             Phase::Abandoned => {
                 vec![overlay_key(id, b"").prefix(), chunks_from(id, self.totals.next_change)]
@@ -408,15 +418,15 @@ impl ViewMeta {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ViewPage, StoreError> {
-        let rows = scan(reader, keys.range_in(Table::ViewData, id));
+        let rows = scan(reader, keys.range_in(Table::ViewData, id), keys.backwards);
         let overlay: Rows<'_> = if self.shows_overlay() {
             let range = keys.range_in(Table::ViewOverlay, id);
             let start = range.start.max(self.resume_from.clone());
-            scan(reader, KeyRange { start, end: range.end })
+            scan(reader, KeyRange { start, end: range.end }, keys.backwards)
         } else {
             Box::new(core::iter::empty())
         };
-        let mut merged = MergedRows::new(rows, overlay)?;
+        let mut merged = MergedRows::new(rows, overlay, keys.backwards)?;
         let mut page = ViewPage::default();
         let mut bytes = 0;
         while let Some((key, row)) = merged.peek() {
@@ -440,19 +450,24 @@ struct MergedRows<'a> {
     overlay: Rows<'a>,
     next_row: Option<Row>,
     next_overlay: Option<Row>,
+    backwards: bool,
 }
 
 impl<'a> MergedRows<'a> {
-    fn new(mut rows: Rows<'a>, mut overlay: Rows<'a>) -> Result<Self, StoreError> {
+    fn new(mut rows: Rows<'a>, mut overlay: Rows<'a>, backwards: bool) -> Result<Self, StoreError> {
         let next_row = next_without_prefix(&mut rows)?;
         let next_overlay = next_without_prefix(&mut overlay)?;
-        Ok(Self { rows, overlay, next_row, next_overlay })
+        Ok(Self { rows, overlay, next_row, next_overlay, backwards })
     }
 
-    /// The lowest remaining key with its row, which is empty if the overlay deletes it.
+    /// The next key with its row, which is empty if the overlay deletes it.
     fn peek(&self) -> Option<Row> {
         match (&self.next_row, &self.next_overlay) {
-            (Some((key, _)), Some((overlay_key, _))) if key < overlay_key => self.next_row.clone(),
+            (Some((key, _)), Some((overlay_key, _)))
+                if key != overlay_key && (key < overlay_key) != self.backwards =>
+            {
+                self.next_row.clone()
+            }
             (_, Some(_)) => self.next_overlay.clone(),
             (_, None) => self.next_row.clone(),
         }
@@ -474,11 +489,12 @@ fn next_without_prefix(rows: &mut Rows<'_>) -> Result<Option<Row>, StoreError> {
     Ok(next.map(|(key, row)| (key.slice(VIEW_PREFIX_BYTES..), row)))
 }
 
-fn scan(reader: &dyn Reader, range: KeyRange) -> Rows<'_> {
+fn scan(reader: &dyn Reader, range: KeyRange, backwards: bool) -> Rows<'_> {
     if range.is_empty() {
         return Box::new(core::iter::empty());
     }
-    reader.scan(&range.start, range.end.as_deref())
+    let end = range.end.as_deref();
+    if backwards { reader.scan_back(&range.start, end) } else { reader.scan(&range.start, end) }
 }
 
 fn chunks_from(id: u64, number: u64) -> KeyRange {
@@ -524,7 +540,7 @@ fn schedule_sweep(buffer: &mut WriteBuffer<'_>, id: u64) {
     buffer.set_timer(resume_time(buffer), TimerKind::ViewSweep, &id.to_be_bytes());
 }
 
-/// Hides a view from readers, and schedules the deletion of its rows.
+/// Schedules the deletion of the rows of a query. If it is a view, readers no longer find it.
 pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) {
     ViewMeta { is_dropped: true, ..ViewMeta::default() }.save(buffer, id);
     schedule_sweep(buffer, id);
@@ -543,7 +559,7 @@ pub(super) fn continue_sweep(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<()
     Ok(())
 }
 
-/// Whether a view has this id, also a dropped one that still has rows.
+/// Whether a view has this id, or a dropped query that still has rows.
 pub(super) fn exists(reader: &dyn Reader, id: u64) -> Result<bool, StoreError> {
     Ok(reader.get(&view_key(id))?.is_some())
 }

@@ -33,6 +33,8 @@ pub struct ViewState {
     pub position: u64,
     /// The same, or less while it lacks what time has changed in an input view at that position.
     pub settled: u64,
+    /// Until it is ready: how many of the positions from before its creation it has read, from 0 to 99.
+    pub filled_percent: u32,
     /// The log time of its last commit, in milliseconds since 1970; 0 before the first.
     pub log_time_ms: u64,
     /// Whether it has caught up with the events from before its creation.
@@ -151,8 +153,11 @@ impl View {
         let time = row.progress.log_time.or(row.commit_time).unwrap_or_default();
         let millis =
             time.seconds.saturating_mul(1_000).saturating_add((time.nanos / 1_000_000).into());
+        let percent =
+            u128::from(row.progress.position) * 100 / u128::from(row.created_after.max(1));
         Ok(Some(ViewState {
             position,
+            filled_percent: if is_ready { 0 } else { percent.min(99) as u32 },
             settled,
             log_time_ms: millis.try_into().unwrap_or(0),
             is_ready,
@@ -227,12 +232,13 @@ impl View {
         id: u64,
         replacement: bool,
     ) -> Result<Option<ViewStatus>, StoreError> {
-        let Some(ViewState { rows, bytes, position, is_ready: ready, .. }) = self.view_state(id)?
+        let Some(ViewState { rows, bytes, position, is_ready: ready, filled_percent, .. }) =
+            self.view_state(id)?
         else {
             return Ok(None);
         };
         let lag = self.view_lag(id)?.try_into().ok();
-        Ok(Some(ViewStatus { rows, bytes, position, lag, ready, replacement }))
+        Ok(Some(ViewStatus { rows, bytes, position, lag, ready, replacement, filled_percent }))
     }
 
     /// The first rows of a view whose encoded keys are from `start` until before `end`, up to `rows_max`
@@ -247,7 +253,21 @@ impl View {
     ) -> Result<ViewPage, StoreError> {
         let reader = self.reader().as_ref();
         let Some(view) = ViewMeta::find(reader, id)? else { return Ok(ViewPage::default()) };
-        view.page(reader, id, KeyBounds { start, end }, rows_max, bytes_max)
+        view.page(reader, id, KeyBounds { start, end, backwards: false }, rows_max, bytes_max)
+    }
+
+    /// Like [`View::view_rows`], from the last row on. The next page ends with the key [`ViewPage::next`].
+    pub fn view_rows_back(
+        &self,
+        id: u64,
+        start: &[u8],
+        end: Option<&[u8]>,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<ViewPage, StoreError> {
+        let reader = self.reader().as_ref();
+        let Some(view) = ViewMeta::find(reader, id)? else { return Ok(ViewPage::default()) };
+        view.page(reader, id, KeyBounds { start, end, backwards: true }, rows_max, bytes_max)
     }
 
     /// The row of a view with this encoded key, as JSON.

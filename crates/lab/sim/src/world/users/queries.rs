@@ -32,8 +32,8 @@ const TURN: Duration = Duration::from_millis(60);
 const STATEMENTS: [&str; 16] = [
     "PAUSE QUERY totals",
     "PAUSE QUERY `windows`",
-    "RESUME QUERY `windows` WITH ('max-state' = '1MiB')",
-    "RESUME QUERY `windows` WITH ('max-state' = '2MiB')",
+    "RESUME QUERY `windows` WITH ('max-memory' = '64MiB')",
+    "RESUME QUERY `windows` WITH ('max-memory' = '96MiB')",
     "CREATE SOURCE spare (k BIGINT) FROM STREAM 'sales'",
     "CREATE SOURCE spare (v BIGINT) FROM STREAM 'sales'",
     "INSERT INTO STREAM 'counted' SELECT DISTINCT 1 AS n FROM spare",

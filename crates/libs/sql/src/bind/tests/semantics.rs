@@ -1,5 +1,6 @@
 //! The semantics of subqueries, totals, OVER and joins in their edge cases.
 
+use crate::engine::tests::Store;
 use crate::{Catalog, Change, ChangeKind, Engine, Event, Limits, Query, RunError};
 
 fn planned(sql: &str) -> Query {
@@ -11,13 +12,13 @@ fn planned(sql: &str) -> Query {
 /// The changes for events with these values of `v`, and `k` from 1. The engine is restored before each.
 fn run(sql: &str, values: &[i32]) -> Result<String, RunError> {
     let query = planned(sql);
-    let (mut engine, mut changes) = (Engine::new(&query, Limits::default()), Vec::new());
+    let (store, mut changes) = (Store::default(), Vec::new());
+    let mut engine = store.open(Engine::new(&query, Limits::default()));
     engine.advance(i64::MIN)?;
     for (position, v) in (1..).zip(values) {
         changes.extend(std::iter::from_fn(|| engine.pop()));
-        let checkpoint = engine.checkpoint(true);
-        engine = Engine::new(&query, Limits::default());
-        engine.restore(&checkpoint)?;
+        store.save(&mut engine);
+        engine = store.open(Engine::new(&query, Limits::default()));
         let data = format!(r#"{{"k": {position}, "v": {v}}}"#);
         engine.push(&Event { stream: "t", position, data: data.as_bytes(), ..Event::default() })?;
     }

@@ -1,5 +1,6 @@
 //! Tests of materialized views: their statements, their keys, and queries that read them.
 
+use crate::engine::tests::Store;
 use crate::{
     Argument, Catalog, ChangeKind, Engine, Event, Limits, Query, Row, Statement, StoredView, Value,
     encode_key, is_read_only, is_stored, write_row,
@@ -99,7 +100,7 @@ fn a_key_is_derived_only_if_it_is_unique() {
 #[test]
 fn a_declared_key_has_its_order_and_is_checked_unless_it_is_proven() {
     let sql = "CREATE OR REPLACE MATERIALIZED VIEW v (a, b, c, PRIMARY KEY (b, a)) \
-        WITH ('max-state' = '1MiB') AS SELECT k, v, COUNT(*) FROM e GROUP BY k, v";
+        WITH ('max-memory' = '1MiB') AS SELECT k, v, COUNT(*) FROM e GROUP BY k, v";
     let Ok(Statement::CreateMaterialized { query, or_replace: true, options, uses, .. }) =
         catalog().statement(sql)
     else {
@@ -129,7 +130,7 @@ fn the_statements_of_queries_also_apply_to_materialized_views() {
     let remarks = catalog().describe("m").unwrap();
     assert_eq!([&remarks[0].1, &remarks[1].1], ["", "PRIMARY KEY, column 2 of 3"]);
     assert!(Catalog::words().contains(&"MATERIALIZED"));
-    for sql in ["SELECT * FROM plain", "CREATE MATERIALIZED VIEW v AS SELECT * FROM sums"] {
+    for sql in ["SELECT * FROM plain", "CREATE MATERIALIZED VIEW v AS SELECT * FROM m"] {
         let refusal = catalog().query(sql).unwrap().to_flink(None, &[]).unwrap_err().to_string();
         assert!(refusal.to_lowercase().contains("materialized view"), "{refusal}");
     }
@@ -225,18 +226,18 @@ fn values_of_every_type_are_read_back_from_a_view() {
 }
 
 #[test]
-fn a_live_query_follows_the_changes_of_a_view_across_a_checkpoint() {
+fn a_live_query_follows_the_changes_of_a_view_across_a_restart() {
     let query = catalog().query("SELECT SUM(n) FROM plain EMIT CHANGES").unwrap();
     assert_eq!(
         (query.uses(), query.selections().len()),
         (&["m", "plain"].map(String::from)[..], 0)
     );
-    let mut engine = Engine::new(&query, Limits::default());
+    let store = Store::default();
+    let mut engine = store.open(Engine::new(&query, Limits::default()));
     engine.push_view(7, 1, b"", br#"{"k":1,"n":4}"#).unwrap();
     engine.push_view(7, 2, b"", br#"{"k":2,"n":1}"#).unwrap();
-    let checkpoint = engine.checkpoint(true);
-    let mut engine = Engine::new(&query, Limits::default());
-    engine.restore(&checkpoint).unwrap();
+    store.save(&mut engine);
+    let mut engine = store.open(Engine::new(&query, Limits::default()));
     engine.push_view(7, 3, br#"{"k":1,"n":4}"#, br#"{"k":1,"n":9}"#).unwrap();
     engine.push_view(7, 4, br#"{"k":2,"n":1}"#, b"").unwrap();
     let last = std::iter::from_fn(|| engine.pop()).last().unwrap();

@@ -28,6 +28,10 @@ pub(super) struct StepChanges {
 }
 
 impl StepChanges {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Adds a change. Returns the bytes of those that have cancelled.
     pub(super) fn push(&mut self, (change, bytes): Weighed) -> usize {
         self.has_retractions |= !change.kind.adds();

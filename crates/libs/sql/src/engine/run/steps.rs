@@ -10,11 +10,15 @@ use crate::engine::key::{encode_key, encode_values};
 use crate::engine::stage::Stop;
 use crate::value::{Row, Value};
 
+/// A view releases the changes of an open step once they take this part of its memory. Its owner stages
+/// them, so its rows still change at once.
+const LARGE_STEP_PARTS: usize = 8;
+
 impl Engine {
     /// Makes all input until [`Engine::end_step`] one step, such as the events of one atomic write.
     /// Otherwise each event, each change of a view and each instant of log time is a step.
     ///
-    /// Watermarks still advance with each event. Make no checkpoint during a step.
+    /// Watermarks still advance with each event. Do not flush during a step.
     pub const fn begin_step(&mut self) {
         self.is_in_step = true;
     }
@@ -36,7 +40,9 @@ impl Engine {
 
     /// Publishes the net changes so far, unless their step continues.
     pub(super) fn publish(&mut self) -> Result<(), RunError> {
-        if self.is_in_step || self.is_sliding() {
+        let is_large =
+            self.splits_steps && self.step.bytes() > self.limits.memory_bytes / LARGE_STEP_PARTS;
+        if (self.is_in_step && !is_large) || self.is_sliding() {
             return Ok(());
         }
         if self.mode == Mode::Continuous {
@@ -74,7 +80,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes the next change of the result. Output is not part of a checkpoint.
+    /// Takes the next change of the result. Output is not part of the state.
     pub fn pop(&mut self) -> Option<Change<Row>> {
         if !self.is_updating && self.mode != Mode::Materialized && self.failures() > 0 {
             // The row may have the NULL of a failure.
@@ -90,7 +96,7 @@ impl Engine {
     }
 
     /// Like [`Engine::pop`], with both halves of an update. If the result has no key, each row gets a
-    /// hidden one; then take all changes in this way, and before each checkpoint.
+    /// hidden one; then take all changes in this way, and before each flush.
     pub fn pop_keyed(&mut self) -> Option<KeyedChange> {
         let Change { kind, row } = self.pop()?;
         let key = match &self.key {

@@ -1,7 +1,8 @@
-//! Sources whose events change rows. Each event is processed by an engine that is new from checkpoints.
+//! Sources whose events change rows. Each event is processed by a new engine, from the stored state.
 
 use quorate_types::Rng;
 
+use super::Store;
 use crate::{Catalog, ChangeKind, Engine, Event, Limits, write_row};
 
 const KEYED: &str = "k INT, v INT, PRIMARY KEY (k)";
@@ -15,10 +16,9 @@ fn run(columns: &str, format: &str, select: &str, events: &[&str]) -> Result<Str
     let o = "CREATE SOURCE o (k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM 'o'";
     catalog.define(o).expect(o);
     let query = catalog.query(select).map_err(|error| error.message)?;
-    let (mut checkpoints, mut output) = (Vec::<Vec<u8>>::new(), Vec::new());
+    let (store, mut output) = (Store::default(), Vec::new());
     for at in 0..=events.len() {
-        let mut engine = Engine::new(&query, Limits::default());
-        checkpoints.iter().for_each(|saved| engine.restore(saved).expect("it is its own"));
+        let mut engine = store.open(Engine::new(&query, Limits::default()));
         if let Some(line) = events.get(at) {
             let parts: Vec<_> = line.splitn(3, ' ').collect();
             let event = Event {
@@ -44,7 +44,7 @@ fn run(columns: &str, format: &str, select: &str, events: &[&str]) -> Result<Str
             });
             write_row(query.columns(), &change.row, &mut output, usize::MAX);
         }
-        checkpoints.push(engine.checkpoint(false));
+        store.save(&mut engine);
     }
     Ok(String::from_utf8_lossy(&output).trim().replace('"', ""))
 }

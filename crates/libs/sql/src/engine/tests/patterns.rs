@@ -3,7 +3,7 @@
 use super::{push, start};
 use crate::{Engine, Limits, RunError, Value};
 
-const SMALL: Limits = Limits { state_bytes: 100_000, memory_bytes: 1 << 20 };
+const SMALL: Limits = Limits { memory_bytes: 100_000 };
 
 fn recognize(clauses: &str, limits: Limits) -> Engine {
     start(&format!("SELECT * FROM t MATCH_RECOGNIZE ({clauses})"), limits)
@@ -26,8 +26,11 @@ fn a_long_run_takes_constant_state_if_matches_cannot_overlap() {
             "ORDER BY ts MEASURES COUNT(*) AS n AFTER MATCH SKIP PAST LAST ROW PATTERN ({pattern})
              DEFINE A AS k < 2500 AND k >= COALESCE(LAST(k, 1), 0), B AS k = 2500"
         );
-        let mut engine = recognize(&clauses, Limits { state_bytes: 4_000, ..SMALL });
-        (0..=5_000).for_each(|n| drop(push(&mut engine, n, n).expect(pattern)));
+        let mut engine = recognize(&clauses, SMALL);
+        for n in 0..=5_000 {
+            push(&mut engine, n, n).expect(pattern);
+            assert!(engine.state_bytes() <= 4_000, "{pattern}");
+        }
         engine.finish().unwrap();
         assert_eq!(engine.pop().unwrap().row, [Value::Int(5_001)], "{pattern}");
     }
@@ -36,10 +39,14 @@ fn a_long_run_takes_constant_state_if_matches_cannot_overlap() {
 #[test]
 fn overlapping_matches_take_linear_state_and_stop_at_its_limit() {
     let clauses = "ORDER BY ts MEASURES SUM(k) AS n PATTERN (A+ B) DEFINE B AS k < 0";
+    let mut engine = recognize(clauses, Limits::default());
+    (0..400).for_each(|n| drop(push(&mut engine, n, n).unwrap()));
+    assert!(engine.state_bytes() <= 100_000, "{}", engine.state_bytes());
+
     let mut engine = recognize(clauses, SMALL);
     let memory = allocation_counter::measure(|| {
-        let failure = (0..5_000).find_map(|n| Some((n, push(&mut engine, n, n).err()?)));
-        assert!(matches!(failure, Some((400.., RunError::StateLimit { .. }))), "{failure:?}");
+        let failure = (0..5_000).find_map(|n| push(&mut engine, n, n).err());
+        assert_eq!(failure, Some(RunError::MemoryLimit { limit: 100_000 }));
     });
     assert!(memory.bytes_max < 250_000, "{memory:?}");
 }
@@ -48,7 +55,7 @@ fn overlapping_matches_take_linear_state_and_stop_at_its_limit() {
 fn branches_that_multiply_stop_at_a_limit() {
     let clauses = "ORDER BY ts MEASURES COUNT(*) AS n PATTERN ((A | B | C | D)+ E)
         DEFINE E AS SUM(POWER(3, A.k)) + SUM(POWER(3, B.k)) + SUM(POWER(3, C.k)) < 0";
-    let mut engine = recognize(clauses, Limits { state_bytes: 1 << 20, ..SMALL });
+    let mut engine = recognize(clauses, Limits { memory_bytes: 1 << 20 });
     let memory = allocation_counter::measure(|| {
         let error = (0..30).find_map(|n| push(&mut engine, n, n).err());
         assert_eq!(error, Some(RunError::MemoryLimit { limit: 1 << 20 }));
@@ -56,7 +63,7 @@ fn branches_that_multiply_stop_at_a_limit() {
     assert!(memory.bytes_max < 3 << 20, "{memory:?}");
 
     let mut engine = recognize("ORDER BY ts MEASURES 1 AS n PATTERN (A+ B) DEFINE B AS k < 0", {
-        Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 }
+        Limits { memory_bytes: 8 << 20 }
     });
     (0..2_000).for_each(|n| drop(push(&mut engine, n, 0).unwrap()));
     assert_eq!(push(&mut engine, 0, 1), Err(RunError::WorkLimit { limit: 1 << 20 }));

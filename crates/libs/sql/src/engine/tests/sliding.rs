@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_dataflow::Change;
 
+use super::Store;
 use crate::{Catalog, Engine, Event, Limits, Query, Row};
 
 /// `@` stands for `NOW() - INTERVAL '2' SECOND`.
@@ -85,7 +86,8 @@ fn the_rows_are_always_those_of_the_query_that_ends_then_however_time_advances()
         let live = plan(&format!("{sql} EMIT CHANGES"), 0);
         let start =
             |now| Engine::new(&Query { began: Some(now), ..live.clone() }, Limits::default());
-        let (mut often, mut changes) = (start(0), Vec::new());
+        let store = Store::default();
+        let (mut often, mut changes) = (store.open(start(0)), Vec::new());
         let mut events = 0;
         let times = (10_000..20_000).step_by(500).flat_map(|now| [now, now + 1, now + 499]);
         for (step, now) in times.enumerate() {
@@ -98,9 +100,8 @@ fn the_rows_are_always_those_of_the_query_that_ends_then_however_time_advances()
             if step % 4 != 3 {
                 continue;
             }
-            let checkpoint = often.checkpoint(true);
-            often = start(0);
-            often.restore(&checkpoint).unwrap();
+            store.save(&mut often);
+            often = store.open(start(0));
 
             let mut ending = Engine::new(&plan(sql, now), Limits::default());
             let (mut once, mut begun) = (start(0), start(now));

@@ -1,10 +1,12 @@
 //! Steps, failures that leave with their cause, and the watermarks of partitions.
 
+use super::Store;
 use crate::{Catalog, ChangeKind, Engine, Event, Limits, Partition, Pushed, Query, RunError};
 
 struct Run {
     query: Query,
     engine: Engine,
+    store: Store,
     partitions: Vec<Partition>,
     position: u64,
 }
@@ -23,8 +25,10 @@ impl Run {
             catalog.define(&format!("CREATE SOURCE {source}")).expect(source);
         }
         let query = catalog.query(sql).expect(sql);
+        let store = Store::default();
         Self {
-            engine: Engine::new(&query, Limits::default()),
+            engine: store.open(Engine::new(&query, Limits::default())),
+            store,
             query,
             partitions: Vec::new(),
             position: 0,
@@ -32,9 +36,8 @@ impl Run {
     }
 
     fn restore(&mut self) {
-        let checkpoint = self.engine.checkpoint(true);
-        self.engine = Engine::new(&self.query, Limits::default());
-        self.engine.restore(&checkpoint).expect("it fits");
+        self.store.save(&mut self.engine);
+        self.engine = self.store.open(Engine::new(&self.query, Limits::default()));
         self.engine.set_partitions(&self.partitions);
     }
 
@@ -186,7 +189,7 @@ fn the_slowest_partition_gives_the_watermark_and_a_new_one_never_moves_it_back()
         assert_eq!(run.produce("p:1", 8_000, 60_000), Some(2_500));
         assert_eq!(
             (run.engine.has_open_windows(), run.engine.slowest_partition()),
-            (true, Some("p:2"))
+            (true, Some("p:2".into()))
         );
         assert_eq!(run.produce("p:2", 2_100, 60_000), Some(2_500));
         assert_eq!(run.produce("p:2", 9_000, 60_000), Some(8_000));

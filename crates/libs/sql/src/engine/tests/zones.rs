@@ -1,6 +1,6 @@
 //! When windows by local time close, and which rules of a zone a restored query uses.
 
-use super::{push, start};
+use super::{Store, push, start};
 use crate::{Engine, Limits, Value};
 
 const HOUR: i64 = 3_600_000;
@@ -40,12 +40,13 @@ fn a_window_in_the_repeated_hour_stays_open_for_the_second_pass() {
     assert_eq!(engine.counts().late, 0);
 }
 
-/// The checkpoint that a program would have written whose rules for Dubai are those of Tokyo.
-fn with_other_rules(mut checkpoint: Vec<u8>) -> Vec<u8> {
-    let at =
-        checkpoint.windows(10).position(|bytes| bytes == b"asia/tokyo").expect("it has the rules");
-    checkpoint[at..at + 10].copy_from_slice(b"asia/dubai");
-    checkpoint
+/// The key that a program would have written whose rules for Dubai are those of Tokyo.
+fn with_other_rules(key: &mut [u8]) {
+    // A key has a marker after each eight bytes of a text.
+    if let Some(at) = key.windows(8).position(|bytes| bytes == b"asia/tok") {
+        key[at..at + 8].copy_from_slice(b"asia/dub");
+        key[at + 9..at + 11].copy_from_slice(b"ai");
+    }
 }
 
 #[test]
@@ -58,20 +59,20 @@ fn a_restored_query_keeps_the_rules_with_which_it_began() {
              FROM t WHERE k > 0"
         )
     };
-    let mut old = start(&sql("Asia/Tokyo"), Limits::default());
-    let first = old.checkpoint(true);
+    let store = Store::default();
+    let mut old = store.open(start(&sql("Asia/Tokyo"), Limits::default()));
     push(&mut old, 2, 0).unwrap();
     assert!(old.state_bytes() > 0 && old.changed_bytes() > 0);
-    let second = with_other_rules(old.checkpoint(false));
-    assert!(old.checkpoint(false).len() < first.len() + 8, "the rules are written once");
+    let mut rows = old.flush();
+    rows.iter_mut().for_each(|(key, _)| with_other_rules(key));
+    store.0.apply(rows);
+    assert_eq!(old.flush().len(), 1, "the rules are written once, and then only the header");
 
     let new = || start(&sql("Asia/Dubai"), Limits::default());
     assert_eq!(push(&mut new(), 2, 0).unwrap(), [[Value::Int(4 * HOUR)]]);
-    let mut restored = new();
-    [first, second].iter().for_each(|checkpoint| restored.restore(checkpoint).unwrap());
-    let mut again = new();
-    again.restore(&restored.checkpoint(true)).unwrap();
-    for mut engine in [restored, again] {
-        assert_eq!(push(&mut engine, 2, 0).unwrap(), [[Value::Int(9 * HOUR)]]);
+    for _ in 0..2 {
+        let mut restored = store.open(new());
+        assert_eq!(push(&mut restored, 2, 0).unwrap(), [[Value::Int(9 * HOUR)]]);
+        store.save(&mut restored);
     }
 }

@@ -54,7 +54,7 @@ pub(super) const FEATURES: &[(&str, Step, Step)] = &[
     ("instances", Shop::register, Shop::deregister),
     ("lost", Shop::lose_services, Shop::forget_services),
     ("users", Shop::create_user_and_role, Shop::delete_user_and_role),
-    ("checkpoints", Shop::stage_checkpoint, Shop::drop_query),
+    ("state of queries", Shop::stage_state, Shop::drop_query),
     ("views", Shop::stage_view, Shop::drop_view),
     ("resources", Shop::report, Shop::delete_resource),
     ("shards", Shop::join_shards, Shop::delete_shards),
@@ -384,14 +384,15 @@ impl Shop {
             sequence: row.sequence
         });
         if !row.has_pending_output() {
-            (commit.state, commit.progress) =
-                (vec![0; bytes].into(), is_last.then(Progress::default));
+            let key = output.to_owned().into();
+            commit.state = vec![command::StateChange { key, value: Some(vec![0; bytes].into()) }];
+            commit.progress = is_last.then(Progress::default);
             commit.events = vec![with!(Event { r#type: output.into() })];
         }
         self.as_node(Op::CommitQuery(commit));
     }
 
-    fn stage_checkpoint(&mut self, name: &str) {
+    fn stage_state(&mut self, name: &str) {
         self.create_query(name);
         self.commit(name, (5_000, "a"), true);
         self.commit(name, (5_000, "b"), false);
@@ -433,7 +434,7 @@ impl Shop {
             commit.changes = vec![with!(command::ViewChange { key, before, after })];
             commit.log = crate::testing::changelog(&commit.changes);
             let progress = with!(Progress { position: row.created_after });
-            (commit.progress, commit.full) = (is_last.then_some(progress), true);
+            commit.progress = is_last.then_some(progress);
         }
         self.as_node(Op::CommitQuery(commit));
     }

@@ -71,7 +71,7 @@ fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it
         shop.h.view().recount().unwrap();
         let (usage, stored) = (shop.usage().bytes, shop.stored(is_measured) - before);
         println!("{feature:<12} usage {usage:>7} stored {stored:>7}");
-        let adds_events = ["events", "checkpoints", "views"].contains(feature);
+        let adds_events = ["events", "state of queries", "views"].contains(feature);
         let limit = if adds_events { QUOTA - reserved_bytes(QUOTA) } else { QUOTA };
         assert!((limit * 9 / 10..4 * QUOTA).contains(&usage), "{feature} counts {usage}");
         assert!(stored <= 4 * usage, "{feature} counts {usage} and stores {stored}");

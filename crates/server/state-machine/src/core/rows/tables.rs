@@ -321,15 +321,16 @@ declare! {
     QueryTrimmed = 0xa2: Internal, With(Table::Definition), Free, Kept, [];
     /// `query` -> what it has committed (`sql/query_row.rs`).
     Query = 0xa3: Internal, With(Table::Definition), Both("query"), Kept, [];
-    /// `query, sequence` -> a part of a checkpoint.
+    /// `query, key` -> a row of its operators' state.
     QueryState = 0xa4: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
-    /// `query, sequence` -> output that is not appended yet.
+    /// `query, sequence` -> state and output of a commit that are not applied yet.
     QueryOutput = 0xa5: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
     /// `is prefix, name` -> the queries that read it (`sql/inputs.rs`).
     QueryInput = 0xa6: Internal, With(Table::Definition), Name("query"), Kept, [];
     /// One row while there are queries: the lengths of the prefixes that they read.
     QueryPrefixes = 0xa7: Internal, Exempt, Free, Kept, [];
-    /// `view` -> the totals of a materialized view, and the input that it lacks (`sql/view_rows.rs`).
+    /// `view` -> the totals of a materialized view, and the input that it lacks. A dropped query has such
+    /// a row until its others are deleted (`sql/view_rows.rs`).
     View = 0xa8: Internal, With(Table::Definition), Both("query"), Kept, [];
     /// `view, encoded key` -> a row as JSON.
     ViewData = 0xa9: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];

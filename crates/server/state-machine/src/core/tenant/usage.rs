@@ -258,7 +258,7 @@ fn describe_overhead(usage: Usage, used: u64) -> String {
         return String::new();
     }
     format!(
-        " ({} are overhead, such as indexes, parked events, checkpoints and deleted streams that are not \
+        " ({} are overhead, such as indexes, parked events, the state of queries and deleted streams that are not \
          erased)",
         usage.overhead_bytes
     )

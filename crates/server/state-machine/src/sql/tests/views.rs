@@ -478,13 +478,13 @@ fn an_erasure_lists_the_views_with_its_data_and_waits_for_the_rows_of_dropped_on
 }
 
 #[test]
-fn an_erasure_waits_for_the_checkpoints_of_a_dropped_query() {
+fn an_erasure_waits_for_the_state_of_a_dropped_query() {
     let mut h = cluster(1_000);
     let dropped = create(&mut h, "dropped", "in", &[]);
     append(&mut h, "in-ada");
-    for _ in 0..400 {
-        commit(&mut h, dropped, &[]);
-    }
+    let row = |n: u32| super::StateChange { key: n.to_string().into(), value: Some("ada".into()) };
+    let part = CommitQuery { state: (0..4_000).map(row).collect(), ..last(&h, dropped, &[]) };
+    send(&mut h, part);
     change(&mut h, remove(ObjectKind::MaterializedView, "dropped"));
     h.apply(EraseStreamRequest { stream: "in-ada".into(), ..Default::default() }.into());
     let is_removed = (0..1_000).any(|_| {
