@@ -105,7 +105,7 @@ const (
 	ReasonCatalogFull Reason = "CATALOG_FULL"
 	// The query cannot process an event.
 	ReasonQueryFailed Reason = "QUERY_FAILED"
-	// The query exceeds its limit of state, memory or work.
+	// The query exceeds its limit of memory or work.
 	ReasonQueryLimit Reason = "QUERY_LIMIT"
 	// The materialized view did not reach the position before the deadline.
 	ReasonViewBehind Reason = "VIEW_BEHIND"

@@ -155,7 +155,7 @@ impl ::prost::Name for ScramVerifier {
 /// The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quotas {
-    /// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB.
+    /// The bytes of all that it stores, such as keys, events, consumer groups and views. Default: 1 TiB.
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
     /// The number of its keys. Default: 100,000.
@@ -199,7 +199,7 @@ pub struct Usage {
     #[prost(uint64, tag = "3")]
     pub sessions: u64,
     /// The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
-    /// consumer groups, checkpoints, the names of deleted streams and more.
+    /// consumer groups, views, the names of deleted streams and more.
     #[prost(uint64, tag = "4")]
     pub overhead_bytes: u64,
     /// The part of `bytes` that events take. The rest counts against `non_event_bytes`.

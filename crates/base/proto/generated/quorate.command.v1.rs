@@ -2002,7 +2002,7 @@ pub enum Reason {
     CatalogFull = 55,
     /// The query cannot process an event.
     QueryFailed = 56,
-    /// The query exceeds its limit of state, memory or work.
+    /// The query exceeds its limit of memory or work.
     QueryLimit = 57,
     /// The materialized view did not reach the position before the deadline.
     ViewBehind = 58,

@@ -709,7 +709,7 @@ func (x *ScramVerifier) GetServerKey_512() []byte {
 // The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal.
 type Quotas struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB.
+	// The bytes of all that it stores, such as keys, events, consumer groups and views. Default: 1 TiB.
 	Bytes *uint64 `protobuf:"varint,1,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// The number of its keys. Default: 100,000.
 	Keys *uint64 `protobuf:"varint,2,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
@@ -809,7 +809,7 @@ type Usage struct {
 	// Sessions.
 	Sessions uint64 `protobuf:"varint,3,opt,name=sessions,proto3" json:"sessions,omitempty"`
 	// The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
-	// consumer groups, checkpoints, the names of deleted streams and more.
+	// consumer groups, views, the names of deleted streams and more.
 	OverheadBytes uint64 `protobuf:"varint,4,opt,name=overhead_bytes,json=overheadBytes,proto3" json:"overhead_bytes,omitempty"`
 	// The part of `bytes` that events take. The rest counts against `non_event_bytes`.
 	EventBytes    uint64 `protobuf:"varint,5,opt,name=event_bytes,json=eventBytes,proto3" json:"event_bytes,omitempty"`

@@ -159,7 +159,7 @@ const (
 	QueryState_QUERY_STATE_STARTING QueryState = 1
 	// A node runs it.
 	QueryState_QUERY_STATE_RUNNING QueryState = 2
-	// It waits for RESUME QUERY, or for memory; `reason` says which.
+	// It waits for RESUME QUERY, for memory or for disk space; `reason` says which.
 	QueryState_QUERY_STATE_PAUSED QueryState = 3
 )
 
@@ -1442,7 +1442,7 @@ type Progress struct {
 	Rows uint64 `protobuf:"varint,6,opt,name=rows,proto3" json:"rows,omitempty"`
 	// Whether no more events were waiting to be read.
 	CaughtUp bool `protobuf:"varint,7,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
-	// The size of the query's state in memory, in bytes.
+	// The size of the query's state, in bytes: in memory for a SELECT, and on disk for a stored query.
 	StateBytes uint64 `protobuf:"varint,8,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
 	// The position of the last skipped event, and why it did not fit; only for interactive queries.
 	LastSkipped string `protobuf:"bytes,9,opt,name=last_skipped,json=lastSkipped,proto3" json:"last_skipped,omitempty"`
@@ -1947,7 +1947,7 @@ func (x *ListQueriesResponse) GetLastPosition() uint64 {
 // The options of a persistent query that RESUME QUERY can change.
 type QueryOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 'max-state', in bytes.
+	// Unused since release 0.3, in which only the disk bounds the state.
 	MaxStateBytes *uint64 `protobuf:"varint,1,opt,name=max_state_bytes,json=maxStateBytes,proto3,oneof" json:"max_state_bytes,omitempty"`
 	// 'max-memory', in bytes.
 	MaxMemoryBytes *uint64 `protobuf:"varint,2,opt,name=max_memory_bytes,json=maxMemoryBytes,proto3,oneof" json:"max_memory_bytes,omitempty"`
@@ -2045,7 +2045,7 @@ type QueryStatus struct {
 	Options *QueryOptions `protobuf:"bytes,7,opt,name=options,proto3" json:"options,omitempty"`
 	// How far it has read.
 	Progress *Progress `protobuf:"bytes,8,opt,name=progress,proto3" json:"progress,omitempty"`
-	// The size of its checkpoints on each node's disk, in bytes.
+	// Equal to `progress.state_bytes`.
 	CheckpointBytes uint64 `protobuf:"varint,9,opt,name=checkpoint_bytes,json=checkpointBytes,proto3" json:"checkpoint_bytes,omitempty"`
 	// When it last committed; unset before the first commit.
 	CommitTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=commit_time,json=commitTime,proto3" json:"commit_time,omitempty"`
@@ -2185,7 +2185,9 @@ type ViewStatus struct {
 	// Whether it has caught up with the events from before its creation. Until then, reads wait.
 	Ready bool `protobuf:"varint,5,opt,name=ready,proto3" json:"ready,omitempty"`
 	// Whether this is a new version, which replaces the view of its name once it has caught up.
-	Replacement   bool `protobuf:"varint,6,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	Replacement bool `protobuf:"varint,6,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	// Until it is ready: how many of the positions from before its creation it has read, from 0 to 99.
+	FilledPercent uint32 `protobuf:"varint,7,opt,name=filled_percent,json=filledPercent,proto3" json:"filled_percent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2260,6 +2262,13 @@ func (x *ViewStatus) GetReplacement() bool {
 		return x.Replacement
 	}
 	return false
+}
+
+func (x *ViewStatus) GetFilledPercent() uint32 {
+	if x != nil {
+		return x.FilledPercent
+	}
+	return 0
 }
 
 var File_quorate_sql_v1_sql_proto protoreflect.FileDescriptor
@@ -2435,7 +2444,7 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"commitTime\x12.\n" +
 	"\x04view\x18\v \x01(\v2\x1a.quorate.sql.v1.ViewStatusR\x04view\x127\n" +
-	"\tomissions\x18\f \x01(\v2\x19.quorate.sql.v1.OmissionsR\tomissions\"\xb7\x01\n" +
+	"\tomissions\x18\f \x01(\v2\x19.quorate.sql.v1.OmissionsR\tomissions\"\xde\x01\n" +
 	"\n" +
 	"ViewStatus\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
@@ -2443,7 +2452,8 @@ const file_quorate_sql_v1_sql_proto_rawDesc = "" +
 	"\bposition\x18\x03 \x01(\x04R\bposition\x12+\n" +
 	"\x03lag\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x14\n" +
 	"\x05ready\x18\x05 \x01(\bR\x05ready\x12 \n" +
-	"\vreplacement\x18\x06 \x01(\bR\vreplacement*\x96\x01\n" +
+	"\vreplacement\x18\x06 \x01(\bR\vreplacement\x12%\n" +
+	"\x0efilled_percent\x18\a \x01(\rR\rfilledPercent*\x96\x01\n" +
 	"\n" +
 	"ChangeKind\x12\x1b\n" +
 	"\x17CHANGE_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +

@@ -370,7 +370,7 @@ class Quotas(google.protobuf.message.Message):
     NON_EVENT_BYTES_FIELD_NUMBER: builtins.int
     NON_EVENT_WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
     bytes: builtins.int
-    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB."""
+    """The bytes of all that it stores, such as keys, events, consumer groups and views. Default: 1 TiB."""
     keys: builtins.int
     """The number of its keys. Default: 100,000."""
     sessions: builtins.int
@@ -431,7 +431,7 @@ class Usage(google.protobuf.message.Message):
     """Sessions."""
     overhead_bytes: builtins.int
     """The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
-    consumer groups, checkpoints, the names of deleted streams and more.
+    consumer groups, views, the names of deleted streams and more.
     """
     event_bytes: builtins.int
     """The part of `bytes` that events take. The rest counts against `non_event_bytes`."""

@@ -99,7 +99,7 @@ class _QueryStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     QUERY_STATE_RUNNING: _QueryState.ValueType  # 2
     """A node runs it."""
     QUERY_STATE_PAUSED: _QueryState.ValueType  # 3
-    """It waits for RESUME QUERY, or for memory; `reason` says which."""
+    """It waits for RESUME QUERY, for memory or for disk space; `reason` says which."""
 
 class QueryState(_QueryState, metaclass=_QueryStateEnumTypeWrapper):
     """The state of a persistent query."""
@@ -111,7 +111,7 @@ QUERY_STATE_STARTING: QueryState.ValueType  # 1
 QUERY_STATE_RUNNING: QueryState.ValueType  # 2
 """A node runs it."""
 QUERY_STATE_PAUSED: QueryState.ValueType  # 3
-"""It waits for RESUME QUERY, or for memory; `reason` says which."""
+"""It waits for RESUME QUERY, for memory or for disk space; `reason` says which."""
 global___QueryState = QueryState
 
 @typing.final
@@ -657,7 +657,7 @@ class Progress(google.protobuf.message.Message):
     caught_up: builtins.bool
     """Whether no more events were waiting to be read."""
     state_bytes: builtins.int
-    """The size of the query's state in memory, in bytes."""
+    """The size of the query's state, in bytes: in memory for a SELECT, and on disk for a stored query."""
     last_skipped: builtins.str
     """The position of the last skipped event, and why it did not fit; only for interactive queries."""
     @property
@@ -876,7 +876,7 @@ class QueryOptions(google.protobuf.message.Message):
     SKIP_POSITION_FIELD_NUMBER: builtins.int
     SKIP_INVALID_FIELD_NUMBER: builtins.int
     max_state_bytes: builtins.int
-    """'max-state', in bytes."""
+    """Unused since release 0.3, in which only the disk bounds the state."""
     max_memory_bytes: builtins.int
     """'max-memory', in bytes."""
     skip_trimmed: builtins.bool
@@ -940,7 +940,7 @@ class QueryStatus(google.protobuf.message.Message):
     late_stream: builtins.str
     """The stream of its late events; empty if they are only counted."""
     checkpoint_bytes: builtins.int
-    """The size of its checkpoints on each node's disk, in bytes."""
+    """Equal to `progress.state_bytes`."""
     @property
     def options(self) -> global___QueryOptions:
         """Its options."""
@@ -994,6 +994,7 @@ class ViewStatus(google.protobuf.message.Message):
     LAG_FIELD_NUMBER: builtins.int
     READY_FIELD_NUMBER: builtins.int
     REPLACEMENT_FIELD_NUMBER: builtins.int
+    FILLED_PERCENT_FIELD_NUMBER: builtins.int
     rows: builtins.int
     """The number of its rows."""
     bytes: builtins.int
@@ -1004,6 +1005,8 @@ class ViewStatus(google.protobuf.message.Message):
     """Whether it has caught up with the events from before its creation. Until then, reads wait."""
     replacement: builtins.bool
     """Whether this is a new version, which replaces the view of its name once it has caught up."""
+    filled_percent: builtins.int
+    """Until it is ready: how many of the positions from before its creation it has read, from 0 to 99."""
     @property
     def lag(self) -> google.protobuf.duration_pb2.Duration:
         """The age of the oldest input that it lacks; zero if it lacks none."""
@@ -1017,8 +1020,9 @@ class ViewStatus(google.protobuf.message.Message):
         lag: google.protobuf.duration_pb2.Duration | None = ...,
         ready: builtins.bool = ...,
         replacement: builtins.bool = ...,
+        filled_percent: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["lag", b"lag"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "lag", b"lag", "position", b"position", "ready", b"ready", "replacement", b"replacement", "rows", b"rows"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "filled_percent", b"filled_percent", "lag", b"lag", "position", b"position", "ready", b"ready", "replacement", b"replacement", "rows", b"rows"]) -> None: ...
 
 global___ViewStatus = ViewStatus
