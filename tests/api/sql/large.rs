@@ -85,9 +85,11 @@ async fn a_join_that_looks_rows_up_equals_one_that_reads_them_all() {
     let cluster = one("").await;
     let client = cluster.client().with_timeout(LIMIT);
     run(&client, &[
-        "CREATE SOURCE orders (a INT, b STRING, n BIGINT) FROM STREAM 'orders'",
-        "CREATE MATERIALIZED VIEW stored AS SELECT a, b, SUM(n) AS n FROM orders WHERE n < 30 GROUP BY a, b",
-        "CREATE VIEW computed AS SELECT a, b, SUM(n) AS n FROM orders WHERE n < 30 GROUP BY a, b",
+        "CREATE SOURCE placed (a INT, b STRING, n BIGINT) FROM STREAM 'orders'",
+        // Beside a larger stream, a small view would be read whole.
+        "CREATE MATERIALIZED VIEW orders AS SELECT * FROM placed",
+        "CREATE MATERIALIZED VIEW stored AS SELECT a, b, SUM(n) AS n FROM placed WHERE n < 30 GROUP BY a, b",
+        "CREATE VIEW computed AS SELECT a, b, SUM(n) AS n FROM placed WHERE n < 30 GROUP BY a, b",
     ])
     .await;
     let texts = [None, Some(""), Some("x"), Some("xx")];
@@ -109,6 +111,12 @@ async fn a_join_that_looks_rows_up_equals_one_that_reads_them_all() {
         let (expected, _) = read(&client, &of("computed"), position).await;
         assert_ne!(expected, json!([]), "{sql}");
         assert_eq!(read(&client, &of("stored"), position).await.0, expected, "{sql}");
+    }
+    for (table, looks_up) in [("orders", true), ("placed", false)] {
+        let sql = format!("EXPLAIN SELECT o.n FROM {table} o JOIN stored USING (a, b)");
+        let mut result = client.sql(sql).await.unwrap();
+        result.rows::<Value>().await.unwrap();
+        assert_eq!(result.text().unwrap().contains("lookup by the join"), looks_up, "{table}");
     }
 }
 

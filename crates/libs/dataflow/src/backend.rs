@@ -5,13 +5,16 @@
 
 use core::{fmt, ops::Bound};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::state::{Data, read, write};
 
 /// The rows in the first page of a scan, and in the largest. Most scans need only their first row.
 const FIRST_PAGE_ROWS: usize = 2;
 const PAGE_ROWS_MAX: usize = 1_024;
+
+/// A scan that passes over this many rows at once records their range, so that the next one jumps over it.
+const SKIPPED_ROWS_MIN: usize = 16;
 
 /// The key and the value of a row.
 pub type StoredRow = (Vec<u8>, Vec<u8>);
@@ -62,11 +65,35 @@ pub trait Cache {
 /// The rows of one state.
 #[derive(Debug)]
 pub(crate) struct Table {
-    pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) prefix: Vec<u8>,
+    backend: Arc<dyn Backend>,
+    prefix: Vec<u8>,
+    /// Disjoint ranges of keys, from their start until before their end, whose rows are all removed or in
+    /// memory. Without them, a step that removes many rows would read each again and again.
+    skipped: Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
 }
 
 impl Table {
+    pub(crate) fn new(backend: Arc<dyn Backend>, prefix: Vec<u8>) -> Self {
+        Self { backend, prefix, skipped: Mutex::default() }
+    }
+
+    /// Lets scans read all rows again. Call it when memory drops entries.
+    pub(crate) fn forget_skipped(&self) {
+        lock(&self.skipped).clear();
+    }
+
+    fn add_skipped(&self, mut start: Vec<u8>, mut end: Vec<u8>) {
+        let mut skipped = lock(&self.skipped);
+        while let Some((first, last)) = skipped.range(..=end.clone()).next_back()
+            && *last >= start
+        {
+            let first = first.clone();
+            end = end.max(skipped.remove(&first).unwrap_or_default());
+            start = start.min(first);
+        }
+        skipped.insert(start, end);
+    }
+
     pub(crate) fn key<K: Data>(&self, key: &K) -> Vec<u8> {
         let mut serializer = memcomparable::Serializer::new(self.prefix.clone());
         key.serialize(&mut serializer).expect("a key can be serialised");
@@ -142,23 +169,57 @@ pub(crate) struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// The next entry whose key is `wanted`, with the size of its row in bytes.
+    /// The next entry whose key is `wanted`, with the size of its row in bytes. A key that is not wanted
+    /// must stay so until [`Table::forget_skipped`].
     pub(crate) fn find<K: Data, V: Data>(
         &mut self,
         wanted: impl Fn(&K) -> bool,
     ) -> Option<(K, V, usize)> {
-        loop {
-            let (encoded, value) = self.next_row()?;
+        let mut first_skipped = None;
+        let mut last_skipped = Vec::new();
+        let mut skipped_rows = 0;
+        let mut found = None;
+        while let Some((encoded, value)) = self.next_row() {
             let key = memcomparable::from_slice(&encoded[self.table.prefix.len()..]);
             let key = self.table.checked(key.ok())?;
             if wanted(&key) {
                 let bytes = encoded.len() + value.len();
-                return Some((key, self.table.checked(read(&mut &value[..]).ok())?, bytes));
+                found = Some((key, self.table.checked(read(&mut &value[..]).ok())?, bytes));
+                break;
+            }
+            first_skipped.get_or_insert_with(|| encoded.clone());
+            last_skipped = encoded;
+            skipped_rows += 1;
+        }
+        if let Some(first) = first_skipped.filter(|_| skipped_rows >= SKIPPED_ROWS_MIN) {
+            let (low, high) =
+                if self.backwards { (last_skipped, first) } else { (first, last_skipped) };
+            self.table.add_skipped(low, [high, vec![0]].concat());
+        }
+        found
+    }
+
+    /// Moves the next page beyond a skipped range that it would begin in.
+    fn jump(&mut self) {
+        let skipped = lock(&self.table.skipped);
+        if self.backwards {
+            let range = skipped.range(..self.end.clone()).next_back();
+            if let Some((start, _)) = range.filter(|(_, end)| **end >= self.end) {
+                self.end.clone_from(start);
+            }
+        } else {
+            let range = skipped.range(..=self.start.clone()).next_back();
+            if let Some((_, end)) = range.filter(|(_, end)| **end > self.start) {
+                self.start.clone_from(end);
             }
         }
+        self.more = self.start < self.end;
     }
 
     fn next_row(&mut self) -> Option<StoredRow> {
+        if self.rows.is_empty() && self.more {
+            self.jump();
+        }
         if self.rows.is_empty() && self.more {
             let page =
                 self.table.backend.scan(&self.start, &self.end, self.backwards, self.page_rows);
@@ -175,6 +236,10 @@ impl Scan<'_> {
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no holder of the lock panics")
+}
+
 /// A backend in memory, for tests.
 #[derive(Debug, Default)]
 pub struct MemoryBackend(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
@@ -182,7 +247,7 @@ pub struct MemoryBackend(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
 impl MemoryBackend {
     /// Stores the changes of a flush.
     pub fn apply(&self, changes: Vec<RowChange>) {
-        let mut rows = self.rows();
+        let mut rows = lock(&self.0);
         for (key, value) in changes {
             match value {
                 Some(value) => rows.insert(key, value),
@@ -193,21 +258,17 @@ impl MemoryBackend {
 
     /// The size of all keys and values, in bytes.
     pub fn bytes(&self) -> usize {
-        self.rows().iter().map(|(key, value)| key.len() + value.len()).sum()
-    }
-
-    fn rows(&self) -> std::sync::MutexGuard<'_, BTreeMap<Vec<u8>, Vec<u8>>> {
-        self.0.lock().expect("no holder of the lock panics")
+        lock(&self.0).iter().map(|(key, value)| key.len() + value.len()).sum()
     }
 }
 
 impl Backend for MemoryBackend {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.rows().get(key).cloned()
+        lock(&self.0).get(key).cloned()
     }
 
     fn scan(&self, start: &[u8], end: &[u8], backwards: bool, rows_max: usize) -> Page {
-        let all = self.rows();
+        let all = lock(&self.0);
         let mut range = all.range(start.to_vec()..end.to_vec());
         let mut next = || if backwards { range.next_back() } else { range.next() };
         let rows = core::iter::from_fn(&mut next).take(rows_max);

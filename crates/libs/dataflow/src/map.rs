@@ -358,7 +358,7 @@ impl<K: Data + Ord, V: Data> Cache for State<K, V> {
     }
 
     fn attach_new(&mut self, backend: Arc<dyn Backend>, prefix: Vec<u8>) {
-        self.table = Some(Table { backend, prefix });
+        self.table = Some(Table::new(backend, prefix));
         self.changes = Changes::new(true, 0);
         for (key, slot) in &mut self.map {
             slot.saved_bytes = 0;
@@ -369,6 +369,7 @@ impl<K: Data + Ord, V: Data> Cache for State<K, V> {
 
     fn flush(&mut self, rows: &mut Vec<RowChange>) -> i64 {
         let Some(table) = &self.table else { return 0 };
+        table.forget_skipped();
         let Changes { written, removed, .. } = self.changes.take();
         let mut growth = 0;
         for (key, saved_bytes) in removed {
@@ -391,9 +392,8 @@ impl<K: Data + Ord, V: Data> Cache for State<K, V> {
         // The first entry stays, because it is the next timer.
         let age = |slot: &Slot<V>| self.changes.saves.wrapping_sub(slot.written);
         let mut ages: Vec<_> = self.map.values().skip(1).map(age).collect();
-        if ages.is_empty() || self.table.is_none() {
-            return;
-        }
+        let Some(table) = self.table.as_ref().filter(|_| !ages.is_empty()) else { return };
+        table.forget_skipped();
         let middle = (ages.len() - 1) / 2;
         let median = *ages.select_nth_unstable(middle).1;
         let mut first_evicted = None;
@@ -466,10 +466,12 @@ impl<K: Data + Ord, V: Data> Part for State<K, V> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
     use proptest::prelude::*;
 
     use super::*;
-    use crate::backend::MemoryBackend;
+    use crate::backend::{MemoryBackend, Page};
 
     type Key = (i64, String);
 
@@ -481,6 +483,53 @@ mod tests {
         entries: impl Iterator<Item = (Cow<'a, Key>, Cow<'a, String>)>,
     ) -> Vec<(Key, String)> {
         entries.map(|(key, value)| (key.into_owned(), value.into_owned())).collect()
+    }
+
+    /// Counts the rows that scans return.
+    #[derive(Debug, Default)]
+    struct Counting(MemoryBackend, AtomicUsize);
+
+    impl Backend for Counting {
+        fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, start: &[u8], end: &[u8], backwards: bool, rows_max: usize) -> Page {
+            let page = self.0.scan(start, end, backwards, rows_max);
+            self.1.fetch_add(page.rows.len(), Relaxed);
+            page
+        }
+
+        fn report_malformed(&self) {
+            self.0.report_malformed();
+        }
+    }
+
+    #[test]
+    fn a_scan_does_not_read_all_removed_rows_again() {
+        const ROWS: u32 = 4_000;
+        for backwards in [false, true] {
+            let backend = Arc::new(Counting::default());
+            let mut state = State::<(u32, u32), String>::default();
+            state.attach_new(backend.clone(), vec![1]);
+            (0..3 * ROWS).for_each(|n| state.insert((n % 3, n / 3), String::new()));
+            let mut changes = Vec::new();
+            state.flush(&mut changes);
+            backend.0.apply(changes);
+            state.evict();
+            for n in 0..ROWS {
+                for group in [1, 2] {
+                    let range = (group, 0)..(group + 1, 0);
+                    let mut entries =
+                        if backwards { state.range_back(range) } else { state.range(range) };
+                    let key = entries.next().unwrap().0.into_owned();
+                    assert_eq!(key, (group, if backwards { ROWS - 1 - n } else { n }));
+                    state.remove(&key);
+                }
+            }
+            let read = backend.1.load(Relaxed);
+            assert!(read < 2 * 100 * ROWS as usize, "{read} rows were read");
+        }
     }
 
     proptest! {

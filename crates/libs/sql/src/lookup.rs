@@ -161,9 +161,10 @@ impl Query {
 
     /// Lets a query that ends use the keys of its views, for joins and for its order. The caller must then
     /// follow [`ViewInput::is_descending`], and call [`Engine::set_view_rows`](crate::Engine::set_view_rows).
-    pub fn use_keys(&mut self) {
+    /// No join looks up the views with the ids `read_whole`.
+    pub fn use_keys(&mut self, read_whole: &[u64]) {
         if self.joins_in_any_order() {
-            choose_lookups(&mut self.plan, &mut 0);
+            choose_lookups(&mut self.plan, read_whole, &mut 0);
         }
         if let Some(table) = &mut self.table {
             table.key_order = key_order(&self.plan, &table.order);
@@ -250,9 +251,11 @@ impl Plan {
 }
 
 /// Marks the views that joins look up. If both sides can be, one that a condition narrows is read instead.
-fn choose_lookups(plan: &mut Plan, count: &mut usize) {
-    plan.inputs.iter_mut().for_each(|input| choose_lookups(input, count));
-    let sides = [1, 0].into_iter().filter(|&side| plan.key_lookup(side).is_some());
+fn choose_lookups(plan: &mut Plan, read_whole: &[u64], count: &mut usize) {
+    plan.inputs.iter_mut().for_each(|input| choose_lookups(input, read_whole, count));
+    let sides = [1, 0].into_iter().filter(|&side| {
+        plan.key_lookup(side).is_some_and(|(view, _)| !read_whole.contains(&view.id))
+    });
     let side = sides.min_by_key(|&side| {
         Selected::of(&plan.inputs[side]).is_some_and(|view| view.is_narrowed())
     });

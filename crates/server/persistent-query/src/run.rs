@@ -422,7 +422,8 @@ impl Run {
     /// Moves what the engine has published to the outbox. As JSON it may need more memory than before.
     fn drain(&mut self, step: u64) -> Result<(), Failure> {
         let limit = limits(&self.options).memory_bytes;
-        let start = self.outbox.memory_bytes();
+        let cached = self.engine.state_bytes().saturating_sub(self.engine.changed_bytes());
+        let start = self.outbox.memory_bytes() + cached;
         while self.take_change(step).map_err(|what| self.unfit(step, &what))? {
             if self.memory_bytes().saturating_sub(start) > limit {
                 return Err(self.failure(&RunError::MemoryLimit { limit }));

@@ -231,6 +231,15 @@ fn a_state_outgrows_the_memory_and_a_new_owner_loads_none_of_it() {
 }
 
 #[test]
+fn the_cache_does_not_count_against_the_limit_of_a_step() {
+    let mut node = Node::new("WITH ('max-memory' = '128KiB')", "SELECT DISTINCT n FROM t");
+    node.owner.as_mut().unwrap().set_cache_bytes(1 << 20);
+    (0..20).for_each(|batch| node.append("in", batch * 100..(batch + 1) * 100));
+    assert_eq!(node.output().len(), 2_000);
+    assert!(node.owner.unwrap().memory_bytes() > 128 << 10);
+}
+
+#[test]
 fn malformed_events_pause_the_query_before_their_write_and_can_be_skipped_one_by_one() {
     let mut node = Node::new("", "SELECT n FROM t");
     node.append("in", [1, 2]);

@@ -70,14 +70,10 @@ fn replay(plan: &Plan) -> Result<Replay> {
         (Step::Aggregate { keys, .. }, [input]) => (0..width)
             .map(|column| keys.get(column).is_some_and(|key| input.stable[*key]))
             .collect(),
-        // With a growing input, a partition never has fewer rows than before.
-        (Step::TopN { partition, .. }, [input])
-            if grows && partition.iter().all(|column| input.stable[*column]) =>
-        {
-            (0..width)
-                .map(|column| partition.contains(&column) || column == input.stable.len())
-                .collect()
-        }
+        // With only inserts, a partition never has fewer rows than before.
+        (Step::TopN { partition, .. }, [input]) if !plan.inputs[0].updating => (0..width)
+            .map(|column| partition.contains(&column) || column == input.stable.len())
+            .collect(),
         (Step::Join { kind: JoinKind::Left, timing: Timing::Always, .. }, [left, right]) => {
             return Ok(Replay {
                 stable: [left.stable.clone(), vec![false; right.stable.len()]].concat(),

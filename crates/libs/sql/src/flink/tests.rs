@@ -162,6 +162,7 @@ fn a_refusal_names_the_construct() {
         CREATE MATERIALIZED VIEW v AS SELECT k FROM a GROUP BY k HAVING SUM(n) > 9 → a condition on an aggregate
         CREATE MATERIALIZED VIEW v AS SELECT k FROM a GROUP BY k HAVING COUNT(*) < 9 → a condition on an aggregate
         CREATE MATERIALIZED VIEW v AS SELECT a.k, COUNT(*) FROM a JOIN latest USING (n) GROUP BY a.k → a FULL JOIN, or an inner join
+        CREATE MATERIALIZED VIEW v (PRIMARY KEY (r)) AS SELECT k, ROW_NUMBER() OVER (ORDER BY s, k) AS r FROM (SELECT k, SUM(n) AS s FROM a GROUP BY k) QUALIFY r <= 3 → EXCEPT or INTERSECT that updates, or a top-N
         CREATE MATERIALIZED VIEW v AS SELECT l.n, COUNT(*) FROM a LEFT JOIN latest l USING (k) GROUP BY l.n → the key `n`
         SELECT * FROM HOP(TABLE many, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY) EMIT CHANGES → event time
         SELECT k FROM a ORDER BY k → ORDER BY

@@ -8,6 +8,9 @@ use quorate_state_machine::View;
 use quorate_store::StoreError;
 use quorate_types::LogTime;
 
+/// A view is small if its rows take less than this part of the memory for queries.
+const SMALL_VIEW_PARTS: usize = 32;
+
 /// A pass, with what the state knows of its inputs.
 #[derive(Debug)]
 pub(super) struct LocatedPass {
@@ -29,6 +32,29 @@ pub(super) fn locate(streams: &Streams<'_>, query: &Query) -> Result<Vec<Located
     }
     located.sort_by_key(|pass| pass.bytes);
     Ok(located)
+}
+
+/// Lets a query use the keys of its views. It reads a small view whole if it has more events than that:
+/// lookups would keep the state of that view's moment until the last event.
+pub(super) fn use_keys(
+    streams: &Streams<'_>,
+    query: &mut Query,
+    memory_bytes: usize,
+) -> Result<(), StoreError> {
+    let mut small = Vec::new();
+    let passes = if query.is_continuous() { Vec::new() } else { locate(streams, query)? };
+    for input in query.views() {
+        let Some(view) = streams.view.view_state(input.id)? else { continue };
+        let is_larger = |pass: &LocatedPass| {
+            let positions = pass.positions.end().saturating_sub(*pass.positions.start());
+            !pass.inputs.selections.is_empty() && pass.bytes > view.bytes && positions > view.rows
+        };
+        if view.bytes < (memory_bytes / SMALL_VIEW_PARTS) as u64 && passes.iter().any(is_larger) {
+            small.push(input.id);
+        }
+    }
+    query.use_keys(&small);
+    Ok(())
 }
 
 fn stored_bytes(streams: &Streams<'_>, pass: &Pass) -> Result<u64, StoreError> {

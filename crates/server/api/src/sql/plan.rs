@@ -130,7 +130,7 @@ impl Planner<'_> {
         let parts = match statement {
             Statement::Select(mut query) => {
                 self.lease.may_select()?;
-                query.use_keys();
+                self.use_keys(&mut query)?;
                 let names = Vec::from_iter(query.views().into_iter().map(|input| input.name));
                 if first_behind(self.view, &names, self.request.min_position)?.is_some() {
                     return Ok(Planned::Behind(names, wanted));
@@ -139,7 +139,7 @@ impl Planner<'_> {
             }
             Statement::ShowStreams => return self.lease.may_select().map(|()| Planned::Streams),
             Statement::Explain(mut query) => {
-                query.use_keys();
+                self.use_keys(&mut query)?;
                 vec![Part::Text(query.explain() + &passes::explain(&self.passes(&query)?))]
             }
             Statement::Show(Object::Source) => show::names(&self.definitions, ObjectKind::Source),
@@ -326,6 +326,10 @@ impl Planner<'_> {
             }
             _ => Ok(Vec::new()),
         }
+    }
+
+    fn use_keys(&self, query: &mut Query) -> Result<(), Refusal> {
+        passes::use_keys(&self.streams, query, self.lease.memory_max()).map_err(to_refusal)
     }
 
     fn passes(&self, query: &Query) -> Result<Vec<passes::LocatedPass>, Refusal> {

@@ -260,7 +260,7 @@ impl QueryState {
     fn next_pass(&mut self) -> Result<(), Refusal> {
         let end = self.end.unwrap_or_default();
         let Some(pass) = self.passes.pop_front().filter(|_| !self.engine.is_done()) else {
-            if !self.engine.is_done() || self.events.selections().is_empty() {
+            if !self.engine.is_done() || self.reads_views {
                 self.position = end;
             }
             self.engine.finish().map_err(failure)?;
