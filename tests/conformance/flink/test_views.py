@@ -63,7 +63,11 @@ class Views(unittest.TestCase):
 
         eventually("the native views", has_all_orders)
         for name in names:
-            eventually(f"equal rows in {name}", lambda: rows(name) == rows(f"native_{name}") != [])
+            try:
+                eventually(f"equal rows in {name}", lambda: rows(name) == rows(f"native_{name}") != [])
+            except AssertionError:
+                self.assertEqual(rows(name), rows(f"native_{name}"), name)
+                raise
 
     def test_ten_views_have_the_native_rows_although_a_task_manager_and_the_leader_are_killed(self):
         sources, views = Path("views.sql").read_text().split("\n\n")

@@ -9,7 +9,7 @@ CREATE SOURCE products (product STRING, stock INT, PRIMARY KEY (product))
 CREATE MATERIALIZED VIEW totals AS
 SELECT customer, COUNT(*) AS n, SUM(amount) AS total, MAX(ts) AS latest FROM orders GROUP BY customer;
 CREATE MATERIALIZED VIEW regulars AS
-SELECT customer, COUNT(DISTINCT product) AS products FROM orders GROUP BY customer HAVING COUNT(*) > 20;
+SELECT customer, COUNT(DISTINCT product) AS products FROM orders GROUP BY customer HAVING COUNT(*) > 12;
 CREATE MATERIALIZED VIEW mirror AS SELECT * FROM customers WHERE country <> 'c0';
 CREATE MATERIALIZED VIEW stocks AS SELECT * FROM products;
 CREATE MATERIALIZED VIEW countries AS SELECT country, COUNT(*) AS n FROM customers GROUP BY country;
