@@ -1,4 +1,4 @@
-//! Views whose state exceeds the memory, on three nodes with default settings: how fast they fill, the
+//! Views whose state exceeds the memory, on three nodes with 2 GiB each: how fast they fill, the
 //! nodes' memory, the latency of a lock meanwhile, and a failover. Each result is compared with a recount.
 
 use std::{fs, ops::Range, path::Path, pin::pin, time::Duration};
@@ -14,13 +14,14 @@ use quorate::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+const MEMORY: &str = "memory_limit = '2GiB'";
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// A prime, which scatters consecutive numbers over all keys.
 const STRIDE: u64 = 7_919;
 
 pub(crate) async fn count(program: &Path, keys: u64) {
-    let mut cluster = Cluster::builder(3).program(program).start().await;
+    let mut cluster = Cluster::builder(3).program(program).settings(MEMORY).start().await;
     let client = cluster.client().with_timeout(Duration::from_secs(3_600));
     let events = keys + keys / 10;
     let customer = |n| n * STRIDE % keys;
@@ -44,7 +45,7 @@ pub(crate) async fn count(program: &Path, keys: u64) {
 }
 
 pub(crate) async fn join(program: &Path, orders: u64, customers: u64) {
-    let cluster = Cluster::builder(3).program(program).start().await;
+    let cluster = Cluster::builder(3).program(program).settings(MEMORY).start().await;
     let client = cluster.client().with_timeout(Duration::from_secs(3_600));
     let customer = |n| n * STRIDE % customers;
     println!("A join of {orders} orders to {customers} customers");

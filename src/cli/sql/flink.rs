@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::cli::{Error, context::Context, sql::shell::definitions};
+use quorate_client::SqlResult;
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE, discovery::v1::ResolveRequest, sql::v1::ObjectKind,
 };
@@ -75,7 +76,7 @@ impl FlinkArgs {
                     })
                 }
                 Statement::CreateMaterialized { name, query, .. } => {
-                    let stream = format!("{name}-flink");
+                    let stream = unused_stream(context, &name).await;
                     let script = query.to_flink(Some(&stream), &options);
                     let reader = query.to_view_of_flink(&name, &stream);
                     script.map(|script| [compaction(&stream), switch(&reader), script].concat())
@@ -93,10 +94,24 @@ impl FlinkArgs {
     }
 }
 
-/// The comment with the command that prepares the stream of upserts.
+/// The name for a view's upserts and their source. The stream of an earlier job would add its rows.
+async fn unused_stream(context: &Context, view: &str) -> String {
+    let mut name = format!("{view}-flink");
+    for number in 2.. {
+        if describe(context, &name).await.is_none() {
+            break;
+        }
+        name = format!("{view}-flink-{number}");
+    }
+    name
+}
+
+/// The comment with the commands that prepare the stream of upserts, or the partitions of its topic.
 fn compaction(stream: &str) -> String {
     format!(
-        "-- Before you submit this script to Flink, run:\n--   quorate events limits {stream} --compact\n\n"
+        "-- Before you submit this script to Flink, run:\n\
+         --   quorate events limits {stream} --compact\n\
+         --   quorate events limits --prefix {stream}: --compact\n\n"
     )
 }
 
@@ -124,10 +139,13 @@ async fn read_catalog(context: &Context) -> Result<Catalog, Error> {
     Ok(catalog)
 }
 
+async fn describe(context: &Context, name: &str) -> Option<SqlResult> {
+    context.client.sql(format!("DESCRIBE `{}`", name.replace('`', "``"))).await.ok()
+}
+
 /// The CREATE SOURCE that the cluster infers for a stream.
 async fn inferred(context: &Context, stream: &str) -> Option<String> {
-    let described = context.client.sql(format!("DESCRIBE `{}`", stream.replace('`', "``"))).await;
-    described.ok()?.text().map(str::to_owned)
+    describe(context, stream).await?.text().map(str::to_owned)
 }
 
 /// The Kafka addresses of the nodes, with commas between them.

@@ -46,8 +46,9 @@ class Views(unittest.TestCase):
     def move_to_flink(self, statement):
         """Does what the printed script says, and returns the id of the job."""
         script = self.nodes.run("sql", "--to-flink", text=statement).stdout
-        limits, _, *reader, _ = re.findall(r"^--   (.*)", script, re.MULTILINE)
-        self.nodes.run(*shlex.split(limits)[1:])
+        of_stream, of_partitions, _, *reader, _ = re.findall(r"^--   (.*)", script, re.MULTILINE)
+        for command in of_stream, of_partitions:
+            self.nodes.run(*shlex.split(command)[1:])
         [[job]] = self.flink.run(script)
         self.nodes.run("sql", text="\n".join(reader))
         return job
@@ -73,12 +74,16 @@ class Views(unittest.TestCase):
         sources, views = Path("views.sql").read_text().split("\n\n")
         for topic in "orders", "payments", "customers", "products":
             self.nodes.create(topic, 3)
+        self.nodes.run("events", "topic-defaults", "num.partitions=2")
         self.nodes.run("sql", text=sources + views + views.replace(" VIEW ", " VIEW native_"))
         names = re.findall(r" VIEW (\w+)", views)
         self.assertEqual(len(names), 10)
         self.trade()
         jobs = [self.move_to_flink(statement) for statement in views.split(";\n")[:-1]]
         self.agree(names)
+        self.assertEqual(self.nodes.settings("totals-flink")["cleanup.policy"], "compact")
+        again = self.nodes.run("sql", "--to-flink", text=views.split(";")[0]).stdout
+        self.assertIn("'topic' = 'totals-flink-2'", again)
 
         eventually("checkpoints", lambda: all(self.flink.checkpoints(job)["completed"] for job in jobs))
         self.trade()

@@ -113,7 +113,7 @@ fn each_view_of_the_test_on_flink_is_written_as_upserts_and_read_back_with_its_c
         };
         let script = query.to_flink(Some("out"), &[]).expect(&name);
         assert!(script.contains("'connector' = 'upsert-kafka'"), "{script}");
-        let statements = query.to_view_of_flink(&name, "out");
+        let statements = query.to_view_of_flink(&name, &format!("{name}-flink"));
         let (source, view) = statements.split_once(";\n").unwrap();
         catalog.define(source).expect(source);
         let Ok(Statement::CreateMaterialized { query: reader, .. }) = catalog.statement(view)

@@ -169,12 +169,12 @@ impl Script<'_> {
 
 /// The statements for Quorate that make the upserts in `stream` a materialized view.
 pub(super) fn reader(view: &str, stream: &str, columns: &[Column], key: &[usize]) -> String {
-    let source = name(&format!("{view}_from_flink"));
+    let source = name(stream);
     let declared =
         columns.iter().map(|column| format!("{} {}", name(&column.name), column.ty.to_sql()));
     let key = Vec::from_iter(key.iter().map(|column| name(&columns[*column].name))).join(", ");
     format!(
-        "CREATE SOURCE IF NOT EXISTS {source} ({}, PRIMARY KEY ({key}))\n\
+        "CREATE SOURCE {source} ({}, PRIMARY KEY ({key}))\n\
          FROM STREAM {} WITH ('format' = 'upsert');\n\
          CREATE OR REPLACE MATERIALIZED VIEW {} (PRIMARY KEY ({key})) AS SELECT * FROM {source};",
         Vec::from_iter(declared).join(", "),

@@ -127,7 +127,10 @@ fn delay(query: &pb::QueryStatus) -> Option<String> {
         return Some(query.reason.clone());
     }
     let filling = query.view.filter(|view| !view.ready)?;
-    Some(format!("it has read {} % of the log", filling.filled_percent))
+    Some(match filling.position {
+        0 => "it starts, or copies the materialized views that it reads".to_owned(),
+        _ => format!("it has read {} % of the log", filling.filled_percent),
+    })
 }
 
 /// That, or else what the query's result lacks beyond the listed counts.
