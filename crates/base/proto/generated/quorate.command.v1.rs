@@ -1015,12 +1015,18 @@ pub struct CommitQuery {
     /// How many of these commands the query has applied; otherwise the command has no effect.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
+    /// Unused since release 0.3.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub state: ::prost::bytes::Bytes,
     /// The next results, and late events, which name their stream.
     #[prost(message, repeated, tag = "5")]
     pub events: ::prost::alloc::vec::Vec<super::super::event::v1::Event>,
     /// Set in the last part, with which all parts take effect.
     #[prost(message, optional, tag = "6")]
     pub progress: ::core::option::Option<super::super::sql::v1::Progress>,
+    /// Unused since release 0.3.
+    #[prost(bool, tag = "7")]
+    pub full: bool,
     /// The next changes of a materialized view's rows, in order. One may stand for several steps.
     #[prost(message, repeated, tag = "8")]
     pub changes: ::prost::alloc::vec::Vec<ViewChange>,
@@ -1043,7 +1049,7 @@ pub struct CommitQuery {
     pub log: ::prost::alloc::vec::Vec<ViewChunk>,
     /// The next changes of its operators' state.
     #[prost(message, repeated, tag = "14")]
-    pub state: ::prost::alloc::vec::Vec<StateChange>,
+    pub state_changes: ::prost::alloc::vec::Vec<StateChange>,
 }
 impl ::prost::Name for CommitQuery {
     const NAME: &'static str = "CommitQuery";

@@ -70,7 +70,7 @@ fn commit(view: &View, query: &Assignment, rng: &mut Rng) -> Result<Op, Error> {
         let before = view.view_row(query_id, &key)?.unwrap_or_default();
         let deletes = !before.is_empty() && chance(rng, 50);
         let after = if deletes { String::new() } else { format!("[{value:?}]") }.into();
-        part.state
+        part.state_changes
             .push(StateChange { key: key.clone().into(), value: (!deletes).then(|| value.into()) });
         part.changes.push(ViewChange { key: key.into(), before, after, position });
     }

@@ -2,9 +2,10 @@
 
 use core::ops::{AddAssign, SubAssign};
 
+use crate::data::Data;
 use crate::map::State;
 use crate::operator::{Change, Late, Operator};
-use crate::state::{Data, Part, Setting, Stateful, type_of};
+use crate::state::{Part, Setting, Stateful, type_of};
 
 /// An aggregate function over values of type `V`. Its result should not depend on their order.
 ///

@@ -7,7 +7,7 @@ use core::{fmt, ops::Bound};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::state::{Data, read, write};
+use crate::data::{Data, read, write};
 
 /// The rows in the first page of a scan, and in the largest. Most scans need only their first row.
 const FIRST_PAGE_ROWS: usize = 2;

@@ -6,9 +6,10 @@
 use core::marker::PhantomData;
 use std::borrow::Cow;
 
+use crate::data::Data;
 use crate::map::State;
 use crate::operator::{END, Late, Operator, Record, Side, Time};
-use crate::state::{Data, Part, Setting, Stateful, type_of};
+use crate::state::{Part, Setting, Stateful, type_of};
 
 /// Joins each event with the value that arrived last before it. It emits at once and ignores event time.
 /// The state has one value for each key.

@@ -24,6 +24,7 @@
 mod aggregate;
 mod backend;
 mod channel;
+mod data;
 mod flow;
 mod join;
 mod map;
@@ -39,6 +40,7 @@ mod window;
 pub use aggregate::{Aggregate, Count, KeyedAggregate, Reduce, Retract, Sum};
 pub use backend::{Backend, Cache, MemoryBackend, Page, RowChange, StoredRow};
 pub use channel::{BUFFER_BYTES, Closed, Receiver, Sender, channel};
+pub use data::{CheckpointError, Data};
 pub use flow::{Aligned, Events, Flow, LateCount, Piped};
 pub use futures_core::Stream;
 pub use join::{AsOfJoin, LatestJoin};
@@ -47,7 +49,7 @@ pub use operator::{
     Change, ChangeKind, END, Element, Late, Operator, Record, Side, Time, filter, flat_map, map,
 };
 pub use session::SessionAggregate;
-pub use state::{CheckpointError, Data, Part, Setting, Stateful};
+pub use state::{Part, Setting, Stateful};
 pub use watermark::{IdleTimeout, Watermarks};
 pub use weigh::Weigh;
 pub use window::{Window, WindowAggregate, Windowed, Windows};

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, btree_map, btree_map::Entry};
 use std::sync::Arc;
 
 use crate::backend::{Backend, Cache, RowChange, Scan, Table};
-use crate::state::{CheckpointError, Data, Part, read, write};
+use crate::data::{CheckpointError, Data, read, write};
+use crate::state::Part;
 use crate::weigh::size;
 
 /// The first entries are loaded until their rows have this many bytes.

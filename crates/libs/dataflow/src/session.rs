@@ -6,9 +6,10 @@
 use core::time::Duration;
 
 use crate::aggregate::Aggregate;
+use crate::data::Data;
 use crate::map::State;
 use crate::operator::{Change, ChangeKind, END, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, Setting, Stateful, type_of};
+use crate::state::{Part, Setting, Stateful, type_of};
 use crate::window::{Window, Windowed, closed};
 
 /// Aggregates the values of each session, and emits the result when the session closes: when the

@@ -6,35 +6,8 @@
 
 use core::{any::type_name, fmt};
 
-use serde::{Serialize, de::DeserializeOwned};
-
 use crate::backend::Cache;
-use crate::weigh::Weigh;
-
-/// What an operator can keep in its state. For checkpoints, the type must work with a format that is
-/// not self-describing: no `#[serde(flatten)]`, no untagged enums.
-pub trait Data: Clone + Weigh + Serialize + DeserializeOwned {}
-
-impl<T: Clone + Weigh + Serialize + DeserializeOwned> Data for T {}
-
-/// A checkpoint that does not fit the operator.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CheckpointError {
-    /// The checkpoint cannot be decoded.
-    #[error("the checkpoint is damaged, or belongs to another operator")]
-    Damaged,
-    /// The checkpoint comes from an operator with other settings.
-    #[error(
-        "the checkpoint has the settings `{saved}`, but the operator has `{own}`; use the same \
-         settings, or compute the state again from the events"
-    )]
-    OtherSettings {
-        /// The settings in the checkpoint.
-        saved: String,
-        /// The settings of the operator.
-        own: String,
-    },
-}
+use crate::data::{CheckpointError, read, write};
 
 /// Precedes the settings. No state begins so, because postcard writes no padded number.
 const SETTINGS_MARK: &[u8] = b"\x80\0S";
@@ -115,7 +88,7 @@ pub trait Stateful {
     /// The changes since the last checkpoint or restore. A `full` checkpoint replaces all earlier ones.
     ///
     /// # Panics
-    /// If a value cannot be serialised (see [`Data`]).
+    /// If a value cannot be serialised (see [`Data`](crate::Data)).
     fn checkpoint(&mut self, full: bool) -> Vec<u8> {
         let mut out = SETTINGS_MARK.to_vec();
         write(&settings(self), &mut out);
@@ -153,16 +126,6 @@ fn settings(operator: &mut (impl Stateful + ?Sized)) -> String {
     let mut settings = Vec::new();
     operator.parts(&mut |part| settings.extend(part.setting()));
     settings.join(", ")
-}
-
-pub(crate) fn write(value: &impl Serialize, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(value, std::mem::take(out)).expect("state can be serialised");
-}
-
-pub(crate) fn read<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, CheckpointError> {
-    let (value, rest) = postcard::take_from_bytes(input).map_err(|_| CheckpointError::Damaged)?;
-    *input = rest;
-    Ok(value)
 }
 
 macro_rules! numbers {

@@ -8,9 +8,10 @@
 use core::{ops::Range, time::Duration};
 
 use crate::aggregate::Aggregate;
+use crate::data::Data;
 use crate::map::State;
 use crate::operator::{Change, Late, Operator, Record, Time, clamp, millis};
-use crate::state::{Data, Part, Setting, Stateful, type_of};
+use crate::state::{Part, Setting, Stateful, type_of};
 use crate::weigh::Weigh;
 
 /// The panes in a block, and the blocks in a larger one.

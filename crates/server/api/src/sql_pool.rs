@@ -57,6 +57,15 @@ pub struct SqlLimits {
     pub memory: usize,
 }
 
+/// The refusal of an interactive query that alone needs more than `limit` bytes.
+pub(crate) fn beyond_memory(limit: usize) -> Refusal {
+    let message = format!(
+        "the query needs more than {limit} bytes of memory: make it a materialized view, whose \
+         state is on disk, or raise --sql-memory"
+    );
+    refusal(Reason::QueryLimit, message).with("limit", limit)
+}
+
 /// The threads and limits of a node's queries. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Pool(Arc<PoolState>);
@@ -306,7 +315,10 @@ impl Lease {
                 "this node's memory for queries is full ({limit} bytes, at most half of them for \
                  interactive ones): end another query, or raise --sql-memory"
             );
-            let refusal = refusal(Reason::Overloaded, message).with("limit", limit);
+            let refusal = match self.0.kind {
+                QueryKind::Interactive if bytes > limit / 2 => beyond_memory(limit / 2),
+                _ => refusal(Reason::Overloaded, message).with("limit", limit),
+            };
             self.0.signals.shortage.get_or_init(|| (refusal, bytes));
         }
         self.check()

@@ -192,7 +192,7 @@ impl Outbox {
             // Releases the memory of a large commit.
             *self = Self::default();
         }
-        CommitQuery { state, events, changes, log, ..CommitQuery::default() }
+        CommitQuery { state_changes: state, events, changes, log, ..CommitQuery::default() }
     }
 }
 

@@ -259,8 +259,14 @@ impl Owner {
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);
                 if outbox.is_empty() {
-                    let CommitQuery { state, events, changes, log, .. } = part;
-                    part = CommitQuery { state, events, changes, log, ..self.committing.take()? };
+                    let CommitQuery { state_changes, events, changes, log, .. } = part;
+                    part = CommitQuery {
+                        state_changes,
+                        events,
+                        changes,
+                        log,
+                        ..self.committing.take()?
+                    };
                 }
             }
             part.query_id = self.of.id;

@@ -226,7 +226,7 @@ fn a_state_outgrows_the_memory_and_a_new_owner_loads_none_of_it() {
     node.append("in", [7, KEYS - 1, KEYS]);
     assert_eq!(node.output(), [7, KEYS - 1]);
     assert!(memory(&node) < 20_000, "{} bytes", memory(&node));
-    let written: usize = node.commits.iter().map(|part| part.state.len()).sum();
+    let written: usize = node.commits.iter().map(|part| part.state_changes.len()).sum();
     assert!(written <= 5, "three groups and the header have changed, not {written} rows");
 }
 

@@ -421,7 +421,10 @@ fn commit_query(query_id: u64, sequence: u64, state_bytes: usize) -> Op {
         query_id,
         epoch: query_id,
         sequence,
-        state: vec![StateChange { key: "k".into(), value: Some(vec![0; state_bytes].into()) }],
+        state_changes: vec![StateChange {
+            key: "k".into(),
+            value: Some(vec![0; state_bytes].into()),
+        }],
         events: vec![event()],
         progress: Some(Progress { rows: sequence + 1, ..Progress::default() }),
         ..CommitQuery::default()

@@ -1,35 +1,28 @@
-//! The engine: it moves rows and watermarks through the operators of a query, within limits.
-//!
-//! A row travels depth first to the output. Then watermarks advance from the sources on, so an operator
-//! has all rows of its inputs before it sees their watermark. Between two calls nothing is in flight.
+//! The engine: it runs the operators of a query within limits. Between two calls no row is in flight.
 
 use std::{collections::VecDeque, fmt, mem::take, sync::Arc};
 
-use quorate_dataflow::{Change, END, Part as _, State, Time, Weigh};
+use quorate_dataflow::{END, Part as _, State, Time};
 
 use self::net::{StepChanges, Weighed};
 use super::failures::{Failures, OnFailure};
-use super::graph::{self, Input, Node, Projected, Work};
+use super::graph::{self, Input, Node, Work};
 use super::interface::{Counts, Limits, Pushed, RunError, ViewRows};
 use super::scan::Unread;
-use super::stage::{Out, Port, Stop};
+use super::stage::{Out, Stop};
 use crate::decode::Event;
 use crate::pace::Pace;
-use crate::passes::Pass;
 use crate::plan::{Plan, Step};
 use crate::query::Query;
-use crate::source::Partition;
-use crate::value::{Row, Value};
+use crate::source::{Partition, Selection};
 
+mod flow;
 mod net;
 mod steps;
 mod stored;
 mod timers;
 mod totals;
 mod views;
-
-/// During the work on one event, the state is measured again after so many steps.
-const MEASURE_STEPS: u64 = 64;
 
 /// Empty queues keep at most this many slots.
 const IDLE_SLOTS: usize = 1_024;
@@ -318,19 +311,22 @@ impl Engine {
         Ok(())
     }
 
-    /// Begins one of [`Query::passes`]: ends the inputs of the earlier ones, and takes only its events.
+    /// Begins one of [`Query::passes`]: ends the inputs of the earlier ones, and takes only the events
+    /// of its selections and the rows of its views.
     ///
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
-    pub fn begin_pass(&mut self, pass: &Pass) -> Result<(), RunError> {
+    pub fn begin_pass(
+        &mut self,
+        selections: &[Selection],
+        view_ids: &[u64],
+    ) -> Result<(), RunError> {
         self.advance(Time::MIN)?;
         self.scans.clear();
         for (index, node) in self.saved.nodes.iter_mut().enumerate() {
             let is_read = match &node.work {
-                Work::Scan(scan) => pass.selections.contains(&scan.source.selection),
-                Work::View(view, _) => {
-                    view.lookup.is_none() && pass.views.iter().any(|input| input.id == view.id)
-                }
+                Work::Scan(scan) => selections.contains(&scan.source.selection),
+                Work::View(view, _) => view.lookup.is_none() && view_ids.contains(&view.id),
                 _ => false,
             };
             if is_read && matches!(node.work, Work::Scan(_)) {
@@ -484,164 +480,4 @@ impl Engine {
         self.out.bytes_max = self.limits.memory_bytes.saturating_sub(counted);
         if counted + self.out.bytes > self.limits.memory_bytes { Err(Stop::Memory) } else { Ok(()) }
     }
-
-    /// Passes a result of a node to its readers.
-    fn emit(&mut self, from: usize, mut change: Change<Row>) -> Result<(), Stop> {
-        let readers = self.saved.nodes[from].readers.len();
-        if readers == 0 {
-            return self.output(change);
-        }
-        for number in 0..readers {
-            let node = &self.saved.nodes[from];
-            let (reader, side) = node.readers[number];
-            let port = Port { side, watermark: node.watermark, other_has_ended: false };
-            self.out.on_failure = self.saved.nodes[reader].on_failure;
-            self.out.retracts = !change.kind.adds();
-            // A row that a filter rejects needs no copy.
-            if let Work::Filter(condition) = &self.saved.nodes[reader].work
-                && !self.out.holds(condition, &change.row)?
-            {
-                self.out.spend(1)?;
-                continue;
-            }
-            let row = if number + 1 < readers { change.row.clone() } else { take(&mut change.row) };
-            self.process(reader, port, Change { kind: change.kind, row })?;
-        }
-        Ok(())
-    }
-
-    fn process(&mut self, index: usize, port: Port, mut change: Change<Row>) -> Result<(), Stop> {
-        self.out.spend(1)?;
-        let node = &mut self.saved.nodes[index];
-        match &mut node.work {
-            Work::Project(values) => change.row = project(values, change.row, &mut self.out)?,
-            Work::LogTime => change.row.push(Value::Int(self.saved.log_time)),
-            Work::Stage(_) => {
-                self.out.handle(change.row.heap_bytes())?;
-                if let Some(columns) =
-                    node.copied.get(port.side).filter(|columns| !columns.is_empty())
-                {
-                    self.out.reserve(columns.iter().map(|&n| change.row[n].weight()).sum())?;
-                }
-                if node.joins_final_rows {
-                    return self.join_final(index, port, change);
-                }
-                return self.change_stage(index, port, change);
-            }
-            Work::Scan(_) | Work::View(..) | Work::Values(_) | Work::Filter(_) | Work::Union => {}
-        }
-        self.emit(index, change)
-    }
-
-    /// Passes a change to a stage, and emits each page of its results.
-    #[inline]
-    fn change_stage(&mut self, index: usize, port: Port, change: Change<Row>) -> Result<(), Stop> {
-        let base = self.out.rows.len();
-        let retracts = !change.kind.adds();
-        if let Work::Stage(stage) = &mut self.saved.nodes[index].work {
-            stage.change(port, change, &mut self.out)?;
-        }
-        loop {
-            let has_next_page = take(&mut self.out.has_next_page);
-            self.forward(index, base)?;
-            let node = &mut self.saved.nodes[index];
-            let (true, Work::Stage(stage)) = (has_next_page, &mut node.work) else { return Ok(()) };
-            // The disk bounds the partners of a stored row, so the limit of work applies to each page.
-            if self.stored_bytes.is_some() {
-                self.out.work = 0;
-                self.measured = 0;
-            }
-            self.out.on_failure = node.on_failure;
-            self.out.retracts = retracts;
-            stage.next_page(&mut self.out)?;
-        }
-    }
-
-    /// Emits the rows that a stage has put above `base`.
-    fn forward(&mut self, from: usize, base: usize) -> Result<(), Stop> {
-        if self.out.work - self.measured > MEASURE_STEPS {
-            self.measure()?;
-        }
-        self.out.rows[base..].reverse();
-        while self.out.rows.len() > base
-            && let Some((change, bytes)) = self.out.rows.pop()
-        {
-            self.out.bytes -= bytes;
-            self.out.made = bytes;
-            self.emit(from, change)?;
-        }
-        Ok(())
-    }
-
-    /// Advances the watermarks of all nodes, and emits what is due.
-    fn propagate(&mut self, ended: bool) -> Result<(), Stop> {
-        self.propagating = true;
-        for index in 0..self.saved.nodes.len() {
-            let nodes = &mut self.saved.nodes;
-            let time = match &nodes[index].work {
-                _ if ended || nodes[index].input == Input::Ended => END,
-                Work::View(..) => Time::MIN,
-                Work::Scan(scan) => match scan.idle_watermark(self.saved.log_time) {
-                    Some(own) => own.max(idle_target(nodes, self.saved.log_time)),
-                    None => scan.watermark(self.saved.log_time),
-                },
-                Work::LogTime => self.saved.log_time - 1,
-                _ => nodes[index].clocks.iter().map(|&at| nodes[at].watermark).min().unwrap_or(END),
-            };
-            if time <= nodes[index].input_watermark {
-                continue;
-            }
-            nodes[index].input_watermark = time;
-            if let Work::Values(rows) = &mut nodes[index].work {
-                take(rows).into_iter().try_for_each(|row| self.emit(index, Change::insert(row)))?;
-            }
-            self.saved.nodes[index].watermark = loop {
-                self.out.on_failure = self.saved.nodes[index].on_failure;
-                self.out.retracts = false;
-                let Work::Stage(stage) = &mut self.saved.nodes[index].work else { break time };
-                self.out.spend(1)?;
-                let done = stage.watermark(time, &mut self.out)?;
-                self.forward(index, 0)?;
-                if let Some(watermark) = done {
-                    break watermark;
-                }
-            };
-        }
-        self.propagating = false;
-        self.settle()?;
-        self.measure()
-    }
-}
-
-/// The watermark that idle sources keep up with: the least of the active sources, or else the greatest.
-fn idle_target(nodes: &[Node], log_time: Time) -> Time {
-    let sources = nodes.iter().filter_map(|node| match &node.work {
-        Work::Scan(scan) if scan.source.watermark.is_some() => {
-            Some((scan.watermark(log_time).max(node.watermark), scan.idle_watermark(log_time)))
-        }
-        _ => None,
-    });
-    let active = sources.clone().filter(|(_, idle)| idle.is_none()).map(|(reached, _)| reached);
-    let idle = sources.filter_map(|(reached, idle)| Some(reached.max(idle?)));
-    active.min().or_else(|| idle.max()).unwrap_or(Time::MIN)
-}
-
-fn project(values: &[Projected], mut input: Row, out: &mut Out) -> Result<Row, Stop> {
-    let mut row = Vec::with_capacity(values.len());
-    let mut bytes = 0;
-    for value in values {
-        match value {
-            Projected::Taken(column) => row.push(take(&mut input[*column])),
-            Projected::Computed(expr) => match expr.within(&input) {
-                Some(Value::Int(number)) => row.push(Value::Int(*number)),
-                Some(value) => row.push(value.clone()),
-                None => row.push(out.eval(expr, &input)?),
-            },
-        }
-        bytes += row.last().map_or(0, Value::weight);
-        if out.bytes + bytes > out.bytes_max {
-            return Err(Stop::Memory);
-        }
-    }
-    out.handle(bytes).map(|()| row)
 }

@@ -49,7 +49,7 @@ impl Log {
     fn run_passes(&self, query: &Query, passes: &[Pass]) -> Result<Vec<Change<Row>>, RunError> {
         let mut engine = Engine::new(query, Limits::default());
         for pass in passes {
-            engine.begin_pass(pass)?;
+            engine.begin_pass(&pass.selections, &[])?;
             for (position, (stream, time, data)) in (1..).zip(&self.events) {
                 if pass.positions.contains(&(position as i64)) && pass.record_times.contains(time) {
                     let (record_time, data) = (*time, data.as_bytes());

@@ -9,7 +9,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     sql::{notes, passes::LocatedPass, resume::Delivery, show::response, views::PinnedRows},
-    sql_pool::Lease,
+    sql_pool::{Lease, beyond_memory},
 };
 use quorate_persistent_query::{Batch, EventReader, Item, with_event};
 use quorate_proto::{
@@ -270,7 +270,8 @@ impl QueryState {
             return Ok(());
         };
         let LocatedPass { inputs, positions, .. } = pass;
-        self.engine.begin_pass(&inputs).map_err(failure)?;
+        let view_ids = Vec::from_iter(inputs.views.iter().map(|view| view.id));
+        self.engine.begin_pass(&inputs.selections, &view_ids).map_err(failure)?;
         if let Some(pinned) = &mut self.pinned {
             inputs.views.iter().for_each(|view| pinned.add(view));
             self.reads_rows = true;
@@ -464,13 +465,7 @@ fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Refusal> 
 fn failure(error: RunError) -> Refusal {
     let message = error.to_string();
     match error {
-        RunError::MemoryLimit { limit } => {
-            let message = format!(
-                "the query needs more than {limit} bytes of memory: make it a materialized view, whose \
-                 state is on disk, or raise --sql-memory"
-            );
-            refusal(Reason::QueryLimit, message).with("limit", limit)
-        }
+        RunError::MemoryLimit { limit } => beyond_memory(limit),
         RunError::WorkLimit { limit } => refusal(Reason::QueryLimit, message).with("limit", limit),
         RunError::InvalidEvent { position, .. } => {
             let message =

@@ -116,7 +116,7 @@ impl Proposer {
             bytes += commit.encoded_len();
             events += commit.events.len();
             changes += commit.changes.len();
-            state += commit.state.len();
+            state += commit.state_changes.len();
             let fits = bytes <= size.bytes
                 && events <= size.events
                 && changes <= size.rows()

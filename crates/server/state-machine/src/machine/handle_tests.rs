@@ -234,7 +234,10 @@ const OBJECTS: &[Object] = &[
                 Op::CommitQuery(command::CommitQuery {
                     query_id: handle.id,
                     epoch: handle.id,
-                    state: vec![command::StateChange { key: "k".into(), value: Some("s".into()) }],
+                    state_changes: vec![command::StateChange {
+                        key: "k".into(),
+                        value: Some("s".into()),
+                    }],
                     ..Default::default()
                 })
             },

@@ -398,10 +398,11 @@ fn release(
     breaks: impl Fn(&Definition) -> bool,
 ) -> Result<(), Error> {
     let waiting = load_all(buffer, Table::Replacement)?;
+    let authors = dependants::Authors::load(buffer)?;
     for user in
         all.iter().chain(&waiting).filter(|other| other.uses.contains(name) && breaks(other))
     {
-        if dependants::has_grant(buffer, user, name)? {
+        if dependants::has_grant(buffer, &authors, user, name)? {
             return Err(in_use(buffer, name, user).into());
         }
         dependants::orphan(buffer, user, name)?;

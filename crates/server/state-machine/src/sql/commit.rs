@@ -102,7 +102,7 @@ impl Command for CommitQuery {
                 return done(Done {});
             }
             if !stage(buffer, &mut row, self) {
-                take_effect(buffer, call, query, &self.state, &self.events)?;
+                take_effect(buffer, call, query, &self.state_changes, &self.events)?;
             }
         } else if !is_empty(self) {
             return Err(invalid("the output of the last commit is not appended yet").into());
@@ -147,7 +147,7 @@ impl Command for CommitQueries {
         let rows: usize = self
             .commits
             .iter()
-            .map(|part| part.changes.len() + part.events.len() + part.state.len())
+            .map(|part| part.changes.len() + part.events.len() + part.state_changes.len())
             .sum();
         if self.commits.len() > SHARED_COMMITS_MAX || rows > VIEW_CHANGES_MAX {
             return Err(invalid("`commits` has too many commits or rows for one entry"));
@@ -166,7 +166,7 @@ impl Command for CommitQueries {
 }
 
 fn is_empty(part: &CommitQuery) -> bool {
-    part.state.is_empty()
+    part.state_changes.is_empty()
         && part.events.is_empty()
         && part.changes.is_empty()
         && part.log.is_empty()
@@ -214,8 +214,8 @@ fn stage(buffer: &mut WriteBuffer<'_>, row: &mut QueryRow, part: &CommitQuery) -
     }
     let waits = !is_last || staged.output_to > 0;
     plant!(OutputBeforeCommit => let waits = false);
-    if waits && !(part.events.is_empty() && part.state.is_empty()) {
-        let effects = Effects { events: part.events.clone(), state: part.state.clone() };
+    if waits && !(part.events.is_empty() && part.state_changes.is_empty()) {
+        let effects = Effects { events: part.events.clone(), state: part.state_changes.clone() };
         buffer.save(output_key(id, sequence), &effects);
         staged.output_to = sequence + 1;
         staged.output_bytes += effects.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;

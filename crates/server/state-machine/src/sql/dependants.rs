@@ -2,6 +2,9 @@
 //!
 //! It does so only while its user may read the other one. So a revoked grant leaves no veto behind.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use prost::Message as _;
 
 use super::{
@@ -10,7 +13,7 @@ use super::{
     roster,
     versions::definition_key,
 };
-use crate::core::{WriteBuffer, tenant::subject::rights_of_caller};
+use crate::core::{Key, Table, WriteBuffer, rows::write_buffer, tenant::subject::rights_of_caller};
 use quorate_proto::{
     auth::v1::{Kind, Mode},
     command::v1::{Actor, JwtIdentity},
@@ -25,6 +28,21 @@ struct Author {
     user: u64,
     #[prost(message, optional, tag = "1001")]
     jwt: Option<JwtIdentity>,
+}
+
+/// The users of all plain views, by the key of their definition. A command may list the catalog, but may
+/// not get a definition on which it has no grant.
+pub(super) struct Authors(BTreeMap<Bytes, Author>);
+
+impl Authors {
+    pub(super) fn load(buffer: &WriteBuffer<'_>) -> Result<Self, StoreError> {
+        let mut authors = BTreeMap::new();
+        for row in buffer.scan_prefix(Key::of(Table::Definition)) {
+            let (key, value) = row?;
+            authors.insert(key, write_buffer::decode(value)?);
+        }
+        Ok(Self(authors))
+    }
 }
 
 /// Stores a definition. A view that `is_replanned` for a new input keeps its user.
@@ -49,6 +67,7 @@ pub(super) fn save(
 /// and always may.
 pub(super) fn has_grant(
     buffer: &WriteBuffer<'_>,
+    authors: &Authors,
     dependant: &Definition,
     name: &str,
 ) -> Result<bool, StoreError> {
@@ -57,7 +76,7 @@ pub(super) fn has_grant(
     }
     let author = match roster::find(buffer, |query| query.id == dependant.id)? {
         Some(query) => Author { user: query.user, jwt: query.jwt },
-        None => buffer.load(&definition_key(&dependant.name))?.unwrap_or_default(),
+        None => authors.0.get(&definition_key(&dependant.name)[..]).cloned().unwrap_or_default(),
     };
     if author.user == 0 {
         return Ok(true);

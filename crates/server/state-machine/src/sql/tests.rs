@@ -81,7 +81,7 @@ fn part(h: &Harness, text: &str) -> CommitQuery {
         query_id: id,
         epoch,
         sequence: h.view().owned_query(id, epoch).unwrap().unwrap().sequence,
-        state: Vec::from_iter((!text.is_empty()).then_some(row)),
+        state_changes: Vec::from_iter((!text.is_empty()).then_some(row)),
         events: event.into_iter().collect(),
         ..CommitQuery::default()
     }
@@ -263,9 +263,9 @@ fn a_commit_deletes_rows_of_the_state_and_a_drop_deletes_the_rest_in_the_backgro
     for key in ["a", "b", "c"] {
         h.apply(last(&h, key));
     }
-    let state = vec![StateChange { key: "b".into(), value: None }];
+    let state_changes = vec![StateChange { key: "b".into(), value: None }];
     let progress = Some(Progress::default());
-    h.apply(Op::CommitQuery(CommitQuery { state, progress, ..part(&h, "") }));
+    h.apply(Op::CommitQuery(CommitQuery { state_changes, progress, ..part(&h, "") }));
     assert_eq!(committed(&h)[0], "ac");
     change(&mut h, remove(ObjectKind::Query, "q"));
     assert_eq!(sweep(&mut h), 0);

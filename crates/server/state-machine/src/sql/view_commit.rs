@@ -33,8 +33,8 @@ pub(super) fn check_form(part: &CommitQuery) -> Result<(), Refusal> {
     if part.changes.len() > VIEW_CHANGES_MAX {
         return Err(too_many("`changes`", part.changes.len(), VIEW_CHANGES_MAX));
     }
-    if part.state.len() > VIEW_CHANGES_MAX {
-        return Err(too_many("`state`", part.state.len(), VIEW_CHANGES_MAX));
+    if part.state_changes.len() > VIEW_CHANGES_MAX {
+        return Err(too_many("`state_changes`", part.state_changes.len(), VIEW_CHANGES_MAX));
     }
     if part.log.len() > VIEW_CHANGES_MAX || part.log.iter().any(|chunk| view_log::count(chunk) == 0)
     {

@@ -4,7 +4,8 @@
 
 use quorate_dataflow::Change;
 
-use super::{Engine, Mode, project};
+use super::flow::project;
+use super::{Engine, Mode};
 use crate::engine::failures::OnFailure;
 use crate::engine::graph::Work;
 use crate::engine::stage::Stop;

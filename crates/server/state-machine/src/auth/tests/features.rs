@@ -385,7 +385,8 @@ impl Shop {
         });
         if !row.has_pending_output() {
             let key = output.to_owned().into();
-            commit.state = vec![command::StateChange { key, value: Some(vec![0; bytes].into()) }];
+            commit.state_changes =
+                vec![command::StateChange { key, value: Some(vec![0; bytes].into()) }];
             commit.progress = is_last.then(Progress::default);
             commit.events = vec![with!(Event { r#type: output.into() })];
         }

@@ -483,7 +483,8 @@ fn an_erasure_waits_for_the_state_of_a_dropped_query() {
     let dropped = create(&mut h, "dropped", "in", &[]);
     append(&mut h, "in-ada");
     let row = |n: u32| super::StateChange { key: n.to_string().into(), value: Some("ada".into()) };
-    let part = CommitQuery { state: (0..4_000).map(row).collect(), ..last(&h, dropped, &[]) };
+    let part =
+        CommitQuery { state_changes: (0..4_000).map(row).collect(), ..last(&h, dropped, &[]) };
     send(&mut h, part);
     change(&mut h, remove(ObjectKind::MaterializedView, "dropped"));
     h.apply(EraseStreamRequest { stream: "in-ada".into(), ..Default::default() }.into());
