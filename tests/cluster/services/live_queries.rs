@@ -16,6 +16,9 @@ use crate::{LIMIT, PROGRAM, eventually, failures::forwarded_reads::cut, page};
 /// The events between two faults.
 const STEP: u64 = 200;
 
+/// The events of one append, after which a sum changes.
+const BATCH: u64 = 4;
+
 /// The node that runs the query.
 async fn busiest(cluster: &Cluster) -> u64 {
     let queries = |id| {
@@ -37,11 +40,17 @@ async fn next(result: &mut SqlResult) -> Value {
 async fn a_live_query_continues_if_its_node_is_killed_drained_frozen_or_cut_off() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).lab().start().await;
     let client = cluster.client().with_timeout(LIMIT);
-    append(&client, 0..STEP).await;
+    let append_round = async |round: u64| {
+        for first in (round * STEP..(round + 1) * STEP).step_by(BATCH as usize) {
+            append(&client, first..first + BATCH).await;
+        }
+    };
+    let sum_below = |n: u64| n * (n - 1) / 2;
+    append_round(0).await;
     let mut sums =
         client.sql("SELECT SUM(n) AS n FROM `in` GROUP BY n < 0 EMIT CHANGES").await.unwrap();
-    assert_eq!(next(&mut sums).await, json!({"n": 0}));
-    let mut read = 1;
+    assert_eq!(next(&mut sums).await, json!({"n": sum_below(BATCH)}));
+    let mut read = BATCH;
     for (round, fault) in (1..).zip(["kill", "drain", "freeze", "cut", "kill"]) {
         let node = busiest(&cluster).await;
         match fault {
@@ -54,10 +63,10 @@ async fn a_live_query_continues_if_its_node_is_killed_drained_frozen_or_cut_off(
                 }
             }
         }
-        append(&client, round * STEP..(round + 1) * STEP).await;
-        for n in read..(round + 1) * STEP {
-            assert_eq!(next(&mut sums).await["n"], n * (n - 1) / 2, "{fault}");
-            assert_eq!(next(&mut sums).await["n"], n * (n + 1) / 2, "{fault}");
+        append_round(round).await;
+        for n in (read..(round + 1) * STEP).step_by(BATCH as usize) {
+            assert_eq!(next(&mut sums).await["n"], sum_below(n), "{fault}");
+            assert_eq!(next(&mut sums).await["n"], sum_below(n + BATCH), "{fault}");
         }
         read = (round + 1) * STEP;
         match fault {
