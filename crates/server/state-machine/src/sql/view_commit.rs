@@ -36,9 +36,8 @@ pub(super) fn check_form(part: &CommitQuery) -> Result<(), Refusal> {
     if part.state_changes.len() > VIEW_CHANGES_MAX {
         return Err(too_many("`state_changes`", part.state_changes.len(), VIEW_CHANGES_MAX));
     }
-    if part.log.len() > VIEW_CHANGES_MAX || part.log.iter().any(|chunk| view_log::count(chunk) == 0)
-    {
-        return Err(invalid("`log` has too many chunks, or an empty one"));
+    if part.log.len() > VIEW_CHANGES_MAX || !part.log.iter().all(view_log::is_valid) {
+        return Err(invalid("`log` has too many chunks, or one that is empty or malformed"));
     }
     for change in &part.changes {
         check_size("the key of a change", change.key.len(), VIEW_KEY_BYTES_MAX)?;

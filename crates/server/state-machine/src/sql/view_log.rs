@@ -50,6 +50,16 @@ pub(super) fn count(chunk: &ViewChunk) -> u64 {
     chunk.changes.len() as u64 + u64::from(chunk.compressed_count)
 }
 
+/// Whether a chunk has changes, and a reader gets as many as it counts.
+pub(super) fn is_valid(chunk: &ViewChunk) -> bool {
+    // LZ4 shrinks nothing by more than this factor, so a larger size must not be allocated.
+    let bytes_max = 255 * chunk.compressed.len();
+    let size = chunk.compressed.first_chunk().map_or(0, |size| u32::from_le_bytes(*size));
+    count(chunk) > 0
+        && size as usize <= bytes_max
+        && uncompressed(chunk.clone()).is_ok_and(|read| read.changes.len() as u64 == count(chunk))
+}
+
 fn uncompressed(chunk: ViewChunk) -> Result<ViewChunk, StoreError> {
     if chunk.compressed.is_empty() {
         return Ok(chunk);

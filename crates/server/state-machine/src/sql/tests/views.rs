@@ -507,3 +507,18 @@ fn a_refused_commit_pauses_only_its_own_view_in_a_shared_entry() {
     let shown = ids.map(|id| (rows(&h, id).len(), state(&h, id).paused.is_some()));
     assert_eq!(shown, [(2, false), (0, true), (0, true), (2, false)]);
 }
+
+#[test]
+fn a_commit_with_a_chunk_that_no_reader_could_decode_is_refused() {
+    let mut h = cluster(10);
+    let id = create(&mut h, "v", "in", &[]);
+    for compressed in [&b""[..], b"a", b"\xff\xff\xff\xff\0"] {
+        let chunk = quorate_proto::command::v1::ViewChunk {
+            compressed: compressed.into(),
+            compressed_count: 1,
+            ..Default::default()
+        };
+        let part = CommitQuery { log: vec![chunk], ..last(&h, id, &[]) };
+        assert!(h.refused(part.into()).message.contains("malformed"));
+    }
+}
