@@ -191,7 +191,9 @@ impl Scan<'_> {
             last_skipped = encoded;
             skipped_rows += 1;
         }
-        if let Some(first) = first_skipped.filter(|_| skipped_rows >= SKIPPED_ROWS_MIN) {
+        if skipped_rows >= SKIPPED_ROWS_MIN
+            && let Some(first) = first_skipped
+        {
             let (low, high) =
                 if self.backwards { (last_skipped, first) } else { (first, last_skipped) };
             self.table.add_skipped(low, [high, vec![0]].concat());

@@ -265,7 +265,8 @@ impl<K: Data + Ord, V: Data> State<K, V> {
     /// Ensures that the first entry is in memory.
     #[inline]
     fn fetch_first(&mut self) {
-        let (Some(from), Some(table)) = (&self.uncached, &self.table) else { return };
+        let Some(from) = &self.uncached else { return };
+        let Some(table) = &self.table else { return };
         if self.map.first_key_value().is_some_and(|(first, _)| self.is_cached(first)) {
             return;
         }
@@ -288,7 +289,9 @@ impl<K: Data + Ord, V: Data> State<K, V> {
     #[inline]
     fn entries(&self, start: Bound<&K>, end: Bound<&K>, backwards: bool) -> Entries<'_, K, V> {
         let mut merge = None;
-        if let (Some(uncached), Some(table)) = (&self.uncached, &self.table) {
+        if let Some(uncached) = &self.uncached
+            && let Some(table) = &self.table
+        {
             let first = match start {
                 Bound::Included(key) | Bound::Excluded(key) if !self.is_cached(key) => start,
                 _ => uncached.as_ref(),
@@ -393,7 +396,10 @@ impl<K: Data + Ord, V: Data> Cache for State<K, V> {
         // The first entry stays, because it is the next timer.
         let age = |slot: &Slot<V>| self.changes.saves.wrapping_sub(slot.written);
         let mut ages: Vec<_> = self.map.values().skip(1).map(age).collect();
-        let Some(table) = self.table.as_ref().filter(|_| !ages.is_empty()) else { return };
+        let Some(table) = &self.table else { return };
+        if ages.is_empty() {
+            return;
+        }
         table.forget_skipped();
         let middle = (ages.len() - 1) / 2;
         let median = *ages.select_nth_unstable(middle).1;
