@@ -115,6 +115,20 @@ impl Context {
         self.credentials.token.is_some()
     }
 
+    /// The caller's token, for a request to the web page.
+    #[cfg(feature = "lab")]
+    pub(crate) fn token(&self) -> Result<Option<quorate_client::Token>, Error> {
+        use quorate_connect::TokenSource;
+
+        match &self.credentials.token {
+            None => Ok(None),
+            Some(TokenSource::Fixed(token)) => Ok(Some(token.clone())),
+            Some(TokenSource::File(path)) => quorate_client::Token::from_file(path)
+                .map(Some)
+                .map_err(|error| Error::failed(error.to_string())),
+        }
+    }
+
     /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
     pub(crate) fn waiting_client(&self) -> Result<Client, Error> {
         let limit = self.reconnect_timeout.or(Some(Duration::MAX));

@@ -1,4 +1,4 @@
-//! `quorate lab`: inject faults into links between nodes that were started with `--lab`.
+//! The commands of `quorate lab`, and those that inject faults into nodes that were started with `--lab`.
 //!
 //! Each node applies the faults of its own links, so a command first looks up the node concerned.
 //! Any node that answers knows the addresses of the others, even of those it cannot reach.
@@ -10,7 +10,11 @@ use crate::cli::{
     Error,
     common::parse_duration,
     context::Context,
-    lab::experiment::ExperimentCommand,
+    lab::{
+        experiment::ExperimentCommand,
+        page::{self, PlayArgs},
+        test::{NewArgs, TestArgs},
+    },
     output::{Shown, Table, say},
 };
 use quorate_client as client;
@@ -28,6 +32,28 @@ use quorate_types::Duration;
 pub enum LabCommand {
     #[command(flatten)]
     Experiment(ExperimentCommand),
+    /// Run copies of your program under faults, and explain why it fails
+    #[command(
+        after_help = "Examples:\n  quorate lab test counter -- python main.py\n  quorate lab test --copies 3 --check ./verify.sh -- python worker.py\n  quorate lab test counter --plan lab-report/plan.jsonl --runs 5 -- python main.py\n\nThe program runs unconfined, with your rights. Exits with 0 if it passed, 1 if it failed, and 3 if\nthe run was inconclusive."
+    )]
+    Test(Box<TestArgs>),
+    /// Write the first program of an exercise, which fails under faults
+    #[command(
+        after_help = "Examples:\n  quorate lab new counter --language python\n  quorate lab new raft my-raft"
+    )]
+    New(NewArgs),
+    /// Play a run of `lab test`, or another recording, in the browser
+    #[command(after_help = "Example:\n  quorate lab play lab-report")]
+    Play(PlayArgs),
+    /// Kill a node, and start it again after a time
+    #[command(after_help = "Example:\n  quorate lab kill --node 1 --for 10s")]
+    Kill(Target),
+    /// Freeze a node for a limited time
+    #[command(after_help = "Example:\n  quorate lab pause --node 1 --for 10s")]
+    Pause(Target),
+    /// Cut all links between a node and its peers for a limited time
+    #[command(after_help = "Example:\n  quorate lab isolate --node 1 --for 10s")]
+    Isolate(Target),
     /// Inject a fault into the link from one node to another for a limited time
     #[command(
         after_help = "Examples:\n  quorate up --lab\n  quorate lab link --from 1 --to 2 --drop 1.0 --for 10s\n  quorate lab link --from 1 --to 2 --both --cut --for 10s\n  quorate lab link --from 3 --to 1 --kind append --delay 200ms --jitter 100ms --for 1m"
@@ -108,8 +134,9 @@ pub struct ClockArgs {
     offset: i64,
 }
 
+/// The node and the duration of a fault.
 #[derive(Debug, Args)]
-struct Target {
+pub struct Target {
     /// Node that has the fault
     #[arg(long, value_name = "ID")]
     node: u64,
@@ -136,9 +163,16 @@ enum KindArg {
 }
 
 impl LabCommand {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        match self {
+    /// Returns the exit code.
+    pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
+        let done = match self {
             Self::Experiment(command) => command.run(context.show),
+            Self::Test(args) => return args.run(context.show).await,
+            Self::New(args) => args.run(context.show),
+            Self::Play(args) => args.run(context.show).await,
+            Self::Kill(target) => target.ask_page(context, "kill").await,
+            Self::Pause(target) => target.ask_page(context, "pause").await,
+            Self::Isolate(target) => target.ask_page(context, "isolate").await,
             Self::Link(args) => args.run(context).await,
             Self::Disk(DiskArgs { target, delay }) => {
                 let sync_delay_ms = delay.as_millis().try_into().unwrap_or(u64::MAX);
@@ -151,7 +185,8 @@ impl LabCommand {
             }
             Self::Links => links(context).await,
             Self::Heal => heal(context).await,
-        }
+        };
+        done.map(|()| 0)
     }
 }
 
@@ -199,6 +234,10 @@ impl LinkArgs {
 }
 
 impl Target {
+    async fn ask_page(self, context: &Context, kind: &str) -> Result<(), Error> {
+        page::inject(context, &nodes(context).await?, kind, self.node, self.lease).await
+    }
+
     async fn inject(self, context: &Context, fault: NodeFault, what: &str) -> Result<(), Error> {
         let nodes = nodes(context).await?;
         let node = find(&nodes, self.node)?;

@@ -38,6 +38,12 @@ pub(crate) fn text(message: &dyn AnyMessage, is_pretty: bool) -> Result<String, 
     text.map_err(|error| json::no_form(message, &error))
 }
 
+/// The JSON of a message whose type is known only at run time, on one line.
+#[cfg(feature = "lab")]
+pub(crate) fn line(message: &DynamicMessage) -> serde_json::Result<String> {
+    serde_json::to_string(&Message(message))
+}
+
 /// One line for each event, if the message is a batch of events.
 pub(crate) fn event_lines(message: &dyn AnyMessage) -> Option<Vec<String>> {
     match cast::<ReadResponse>(message) {

@@ -111,7 +111,7 @@ pub enum Command {
     /// Measure a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Open the laboratory in a browser, run experiments, inject faults
+    /// Open the laboratory in a browser, run experiments, test your program, inject faults
     #[cfg(feature = "lab")]
     Lab(LabArgs),
     /// Serve the web page of a running cluster

@@ -197,7 +197,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Bench(command) => command.run(&context()?).await?,
         #[cfg(feature = "lab")]
         Command::Lab(args) => match args.command {
-            Some(command) => command.run(&context()?).await?,
+            Some(command) => return command.run(&context()?).await,
             None => args.run(globals.config.as_deref()).await?,
         },
         #[cfg(feature = "lab")]

@@ -20,6 +20,8 @@ use quorate_storage::backup;
 
 pub(crate) use directory::founders;
 pub use error::Error;
+#[cfg(feature = "lab")]
+pub(crate) use page::open_in_browser;
 pub use supervise::run;
 
 /// The maximum number of nodes: with more, the port ranges would overlap.

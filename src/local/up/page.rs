@@ -92,7 +92,7 @@ pub(super) fn serve(
     options: &UpOptions,
 ) -> (Server, mpsc::Receiver<Order>) {
     if options.lab.is_some_and(|lab| lab.open) {
-        tokio::spawn(open(listener.url().to_owned()));
+        tokio::spawn(open_in_browser(listener.url().to_owned()));
     }
     let (sender, orders) = mpsc::channel(ORDERS_MAX);
     let lab =
@@ -101,7 +101,7 @@ pub(super) fn serve(
     (listener.serve(Site { client, allow_changes: true, lab, simulator }), orders)
 }
 
-async fn open(url: String) {
+pub(crate) async fn open_in_browser(url: String) {
     let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let browser = env::var_os("BROWSER").filter(|name| !name.is_empty());
     let mut command = Command::new(browser.unwrap_or_else(|| default.into()));

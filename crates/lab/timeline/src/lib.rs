@@ -56,7 +56,7 @@ pub enum What {
 pub struct Start {
     /// [`FORMAT`].
     pub format: u32,
-    /// `live`, `simulation` or `experiment`.
+    /// `live`, `simulation`, `experiment` or `test`.
     pub source: String,
     /// A heading.
     pub title: String,

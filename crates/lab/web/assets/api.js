@@ -44,6 +44,9 @@ export const rpc = (method, body, signal) => post(`/api/rpc/${method}`, body, si
 /** Sends JSON and reads the events of a scene. */
 export const scene = (path, body, signal) => request('POST', path, body, signal).then(parseLines);
 
+/** Reads the events of the recording that `quorate lab play` serves. */
+export const recording = () => request('GET', '/api/recording').then(parseLines);
+
 /** Parses one JSON value per line. */
 export function parseLines(content) {
   return content.split('\n').flatMap((line, index) => {

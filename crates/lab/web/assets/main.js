@@ -1,7 +1,7 @@
 // The frame of the page: tabs, theme, and the connection to the server. The tab `#NAME` is the
 // element `<q-NAME>` of the module `NAME.js`, which is loaded on the first visit.
 
-import { follow, get } from './api.js';
+import { follow, get, recording } from './api.js';
 import './cluster.js';
 import { h, set, text, toast } from './dom.js';
 import './overview.js';
@@ -29,18 +29,34 @@ function route() {
   document.title = `${current.textContent} · Quorate`;
 }
 
-/** Asks what the server allows. Another one may have taken the port since the last connection. */
+/** `quorate lab play` has a recording, and no cluster. */
+async function configurePlayer() {
+  for (const element of [...links, find('#connection')]) element.hidden = true;
+  const stage = h('q-stage');
+  find('main').replaceChildren(stage);
+  stage.load(await recording());
+  removeEventListener('hashchange', route);
+  document.removeEventListener('visibilitychange', connect);
+  document.title = 'Recording · Quorate';
+}
+
+/** Asks what the server allows, and returns whether it has a cluster. Another one may have taken the port since the last connection. */
 async function configure() {
   try {
     const info = await get('/api/info');
-    for (const link of links) link.hidden = 'lab' in link.dataset && !info.simulator;
     text(find('#version'), `Quorate ${info.version}`);
+    if (info.recording) {
+      await configurePlayer().catch(toast);
+      return false;
+    }
+    for (const link of links) link.hidden = 'lab' in link.dataset && !info.simulator;
     cluster.allowFaults(info.faults);
     start = info.faults ? '#cluster' : '#overview';
   } catch (error) {
     toast(error);
   }
   route();
+  return true;
 }
 
 /** A static site has the experiments and the simulator, but no cluster. */
@@ -96,5 +112,5 @@ if (PROGRAM) {
   configureServerless();
 } else {
   document.addEventListener('visibilitychange', connect);
-  configure().then(connect);
+  configure().then((hasCluster) => hasCluster && connect());
 }

@@ -4,7 +4,7 @@ use std::{convert::Infallible, ops::Deref, path::PathBuf, sync::Arc, time::Durat
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, Bytes},
     extract::{FromRequest as _, Request, State},
     http::{Method, StatusCode, Uri, header::CONTENT_TYPE},
     middleware::{Next, from_fn_with_state},
@@ -134,6 +134,20 @@ impl Site {
         }
         (routes.method_not_allowed_fallback(wrong_method).fallback(asset).with_state(cluster), live)
     }
+}
+
+/// The routes of a page without a cluster, which plays a recording.
+pub(crate) fn player(recording: String) -> Router {
+    let info = json!({"version": env!("CARGO_PKG_VERSION"), "recording": true});
+    let recording = Bytes::from(recording);
+    Router::new()
+        .route("/api/info", get(move || async move { reply(&info) }))
+        .route(
+            "/api/recording",
+            get(move || async move { ([(CONTENT_TYPE, "application/jsonl")], recording) }),
+        )
+        .method_not_allowed_fallback(wrong_method)
+        .fallback(asset)
 }
 
 async fn admit_to_simulator(

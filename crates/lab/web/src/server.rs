@@ -29,7 +29,7 @@ use tower::ServiceExt as _;
 use crate::{
     access::{Access, HEADERS, PageToken, login_name},
     live::Live,
-    routes::Site,
+    routes::{self, Site},
 };
 use quorate_net::{Denial, DenialKind, DenialLog, ListenOptions, Pool, Tls, incoming};
 use quorate_runtime::{boxed, tcp::TcpListener};
@@ -105,6 +105,11 @@ impl Listener {
     pub fn serve(self, site: Site) -> Server {
         let (routes, live) = site.start();
         Server { live, task: AbortOnDropHandle::new(tokio::spawn(boxed(self.accept(routes)))) }
+    }
+
+    /// Serves a page that only plays a recording, which has one event per line. It ends when it is dropped.
+    pub async fn play(self, recording: String) {
+        self.accept(routes::player(recording)).await;
     }
 
     async fn accept(self, routes: Router) {

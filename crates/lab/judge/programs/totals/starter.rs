@@ -1,0 +1,43 @@
+//! Adds each sale to the key "totals/ITEM". Each sale must count exactly once.
+
+use std::{error::Error, time::Duration};
+
+use quorate_client::{
+    Client, Consumer, Put,
+    pb::{event::v1::RecordedEvent, group::v1::Action},
+};
+
+async fn add(client: &Client, event: &RecordedEvent) -> Result<(), Box<dyn Error>> {
+    let sale: serde_json::Value = serde_json::from_slice(event.data())?;
+    let key = format!("totals/{}", sale["item"].as_str().ok_or("no item")?);
+    let total: u64 = match client.kv().get(key.clone()).await? {
+        Some(entry) => str::from_utf8(&entry.value)?.parse()?,
+        None => 0,
+    };
+    let total = total + sale["quantity"].as_u64().ok_or("no quantity")?;
+    client.kv().put(Put::new(key, total.to_string())).await?;
+    Ok(())
+}
+
+/// An event that is not acknowledged is delivered again.
+async fn consume(client: &Client, consumer: &Consumer) -> Result<(), Box<dyn Error>> {
+    let deliveries = consumer.fetch().await?;
+    for event in deliveries.iter().filter_map(|delivery| delivery.event.as_ref()) {
+        add(client, event).await?;
+    }
+    consumer.settle(&deliveries, Action::Acknowledge).await?;
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let endpoints = std::env::var("QUORATE_ENDPOINTS")?;
+    let builder = Client::builder().endpoints(endpoints.split(','));
+    let client = builder.timeout(Duration::from_secs(2)).build()?;
+    let consumer = client.groups().consumer("totals", std::env::var("QUORATE_COPY")?);
+    loop {
+        if let Err(error) = consume(&client, &consumer).await {
+            eprintln!("trying again: {error}");
+        }
+    }
+}
