@@ -15,6 +15,7 @@ mod etcd;
 mod failover;
 mod failures;
 mod import;
+mod judge;
 mod leader_hint;
 mod live;
 mod load;

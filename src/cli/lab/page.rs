@@ -62,9 +62,9 @@ pub(super) async fn inject(
     span: Duration,
 ) -> Result<(), Error> {
     let hint = "start the cluster with `quorate lab` or `quorate up --lab`, without --expose";
-    let page = page_of(nodes)
-        .await
-        .ok_or_else(|| Error::with_hint("the cluster has no web page", hint))?;
+    let Some(page) = page_of(nodes).await else {
+        return Err(Error::with_hint("the cluster has no laboratory's page on this machine", hint));
+    };
     let token = context.token()?.map(|token| format!("Quorate-Token: {}\r\n", token.expose()));
     let headers = format!("Content-Type: application/json\r\n{}", token.unwrap_or_default());
     let body = json!({"kind": kind, "node": node, "for_ms": span.as_millis()}).to_string();
@@ -75,24 +75,30 @@ pub(super) async fn inject(
         Error::with_hint(format!("the web page at {page} does not answer: {error}"), hint)
     })?;
     let answer: Value = serde_json::from_str(&response.body).unwrap_or_default();
-    let why = answer["error"].as_str().unwrap_or("it is no page of Quorate");
+    let why = answer["error"].as_str().unwrap_or("the web page has refused the fault");
     match response.status {
         200 if context.show.is_json() => context.show.json(&answer),
         200 => {
             context.show.line(&format!("node {node}, fault {}: {kind} for {span:?}", answer["id"]))
         }
-        400 => Err(Error::Usage(why.replace("for_ms", "--for, in milliseconds,"))),
-        403 | 404 => {
-            Err(Error::with_hint(format!("the web page at {page} allows no faults: {why}"), hint))
+        400 if why.starts_with("for_ms") => {
+            Err(Error::Usage("--for must be between 1ms and 10m".to_owned()))
         }
+        400 => Err(Error::Usage(why.to_owned())),
         _ => Err(Error::failed(why)),
     }
 }
 
-/// `up` serves node N at its base port plus N, and the page at the base port.
+/// `up` serves node N at its base port plus N, and the page at the base port. The page gets the caller's token in
+/// plaintext, so it must be on loopback, and say that it is a laboratory's.
 async fn page_of(nodes: &[NodeStatus]) -> Option<SocketAddr> {
     let node = nodes.iter().find(|node| !node.client_address.is_empty())?;
     let mut address = lookup_host(&node.client_address).await.ok()?.next()?;
     address.set_port(address.port().checked_sub(node.node_id.try_into().ok()?)?);
-    Some(address)
+    if !address.ip().is_loopback() {
+        return None;
+    }
+    let info = Request::new("GET /api/info").fetch(address).await.ok()?;
+    let info: Value = serde_json::from_str(&info.body).ok()?;
+    if info["faults"] == true { Some(address) } else { None }
 }

@@ -179,6 +179,9 @@ impl TestArgs {
         check_program(&self.command[0])?;
         // A misspelt script should not wait for the end of the faults. Other words may be the shell's own.
         for line in self.check.iter().chain(&self.workload) {
+            if line.trim().is_empty() {
+                return usage("--check and --workload need a command, but one is empty");
+            }
             let is_path = |word: &&str| {
                 word.contains('/') && shell_word(word) == *word && !word.contains('=')
             };
@@ -237,15 +240,18 @@ impl TestArgs {
                 && (self.report.is_some() || report.verdict == Verdict::Failed)
             {
                 let dir = self.report.as_deref().unwrap_or(REPORT_DEFAULT.as_ref());
-                let failed =
-                    |error| Error::failed(format!("cannot write to {}: {error}", dir.display()));
-                recording.save(&report, dir).map_err(failed)?;
-                saved = Some(shell_word(&dir.to_string_lossy()));
+                match recording.save(&report, dir) {
+                    Ok(()) => saved = Some(shell_word(&dir.to_string_lossy())),
+                    Err(error) => say(&format!(
+                        "note: cannot write to {}: {error}; choose another folder with --report",
+                        dir.display()
+                    )),
+                }
             }
             worst = worst.max(Some(report.verdict));
             results.push(report);
         }
-        if (self.runs > 1 || self.plan.is_some()) && !show.is_json() {
+        if self.runs > 1 && !show.is_json() {
             show.line(&tally(&results)).or_else(Error::unless_closed)?;
         }
         if let Some(dir) = saved {

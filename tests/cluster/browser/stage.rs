@@ -8,6 +8,7 @@ use super::{
     visit::{ONE_NODE, Visit},
     webdriver::until,
 };
+use crate::{PROGRAM, operations::up::free_base_port};
 
 const LEFT: char = '\u{e012}';
 const RIGHT: char = '\u{e014}';
@@ -102,5 +103,27 @@ fn after_hours_a_scene_is_bounded_and_keeps_what_still_holds() {
         })",
     );
     assert_eq!(found, json!([true, [[7, 1, "put"]], "kill", "the culprit"]));
+    page.end();
+}
+
+#[test]
+#[ignore = "slow: .ci/slow runs it"]
+fn the_page_plays_a_failed_test_with_its_calls_its_output_and_its_story() {
+    let Some(mut page) = Visit::start(ONE_NODE, "cluster") else { return };
+    let script = format!("while :; do '{PROGRAM}' kv put k v; sleep 0.3; done");
+    fs::write(page.dir().join("program"), script).unwrap();
+    fs::write(page.dir().join("plan"), r#"{"fault":"kill-writer"}"#).unwrap();
+    page.spawn("lab test --copies 1 --plan plan --check false --junit done -- sh program");
+    until("the report", || match fs::read_to_string(page.dir().join("done")) {
+        Ok(xml) if xml.contains("<failure") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    let port = free_base_port();
+    page.serve(&format!("lab play --no-open --port {port}"), port, "");
+    page.sees(".player-note", "FAULT: copy 1 is killed");
+    page.click("[data-player=end]");
+    page.sees("[data-node='1']", "copy 1");
+    page.sees("q-stage", "copy 1 prints: revision");
+    page.sees("q-stage", "the check has failed");
     page.end();
 }

@@ -219,3 +219,32 @@ async fn the_workload_deregisters_its_instances_and_raises_no_problem() {
     let status = status.args(["status", "--strict"]).current_dir(&up.dir).output().await.unwrap();
     assert!(status.status.success(), "{status:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn the_command_line_kills_pauses_and_isolates_like_the_buttons() {
+    let (_, mut up) = lab(&["--auth"]).await;
+    let dir = up.dir.path().to_owned();
+    let lab = async |line: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.args(["--timeout=30s", "lab"]).args(line.split(' ')).current_dir(&dir);
+        let output = timeout(LIMIT, command.kill_on_drop(true).output()).await.unwrap().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    };
+    let nodes = up.nodes();
+    assert_eq!(lab("kill --node 9 --for 1s").await.0, Some(2));
+
+    assert_eq!(lab("isolate --node 3 --for 10m").await.0, Some(0));
+    assert!(lab("links").await.1.contains("drop 1"));
+    assert_eq!(lab("heal").await.0, Some(0));
+
+    assert_eq!(lab("kill --node 1 --for 1s").await.0, Some(0));
+    assert!(test_kill_process(nodes[0]).is_err());
+    up.talk("node 1 was started again").await;
+
+    assert_eq!(lab("pause --node 2 --for 10m").await.0, Some(0));
+    eventually("a pause", async || children(up.pid).contains(&(nodes[1], true)).then_some(()))
+        .await;
+    up.end(Signal::INT).await;
+}

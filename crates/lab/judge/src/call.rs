@@ -6,7 +6,9 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
+use prost_reflect::{DynamicMessage, Value};
 
+use crate::rpc;
 use quorate_proto::{
     NODE_SERVICE, Unary,
     discovery::v1 as discovery,
@@ -14,7 +16,7 @@ use quorate_proto::{
     election_lock,
     event::v1 as event,
     group::v1 as group,
-    kv::v1::{self as kv, request_op},
+    kv::v1::{self as kv, request_op, response_op},
     lock::v1 as lock,
     transaction::v1 as transaction,
 };
@@ -78,6 +80,8 @@ pub(crate) struct Call {
     /// When the server last responded.
     pub(crate) end: Option<Duration>,
     pub(crate) outcome: Outcome,
+    /// When the server last responded with more than a sign of life.
+    pub(crate) worked: Option<Duration>,
     /// When the caller got the outcome, or stopped waiting for it.
     pub(crate) left: Option<Duration>,
     /// Whether the relay has passed the outcome on.
@@ -138,21 +142,31 @@ impl Write {
         self.targets.push(key);
     }
 
-    /// Adds the changes of the branch that has run; without a response, those of `success`.
+    /// Adds the changes of the branch that has run; without a response, those of both.
     fn txn(&mut self, txn: &kv::TxnRequest, response: Option<&kv::TxnResponse>) {
-        let has_failed = response.is_some_and(|response| !response.succeeded);
+        let operations = match response {
+            Some(response) if response.succeeded => Vec::from_iter(&txn.success),
+            Some(_) => Vec::from_iter(&txn.failure),
+            None => txn.success.iter().chain(&txn.failure).collect(),
+        };
         let before = self.targets.len();
-        for operation in if has_failed { &txn.failure } else { &txn.success } {
-            match &operation.request {
-                Some(request_op::Request::Put(put)) => self.put(put),
-                Some(request_op::Request::DeleteRange(delete)) => self.delete(delete),
-                Some(request_op::Request::Txn(nested)) => self.txn(nested, None),
-                Some(request_op::Request::Range(_)) | None => {}
+        for (index, operation) in operations.into_iter().enumerate() {
+            let result =
+                response.and_then(|response| response.responses.get(index)?.response.as_ref());
+            match (&operation.request, result) {
+                (Some(request_op::Request::Put(put)), _) => self.put(put),
+                (Some(request_op::Request::DeleteRange(delete)), _) => self.delete(delete),
+                (
+                    Some(request_op::Request::Txn(nested)),
+                    Some(response_op::Response::Txn(result)),
+                ) => self.txn(nested, Some(result)),
+                (Some(request_op::Request::Txn(nested)), _) => self.txn(nested, None),
+                (Some(request_op::Request::Range(_)) | None, _) => {}
             }
         }
         if self.targets.len() > before {
             self.revision = response.map(|response| response.revision);
-        } else if has_failed {
+        } else if response.is_some_and(|response| !response.succeeded) {
             self.changes.push("tries a transaction, whose condition is false".to_owned());
         }
     }
@@ -289,9 +303,34 @@ impl Call {
     pub(crate) fn is_work(&self) -> bool {
         let is_renewal =
             self.method.starts_with("/quorate.session.") || self.method.ends_with("/Renew");
-        let watched = self.requests.first().filter(|_| self.method == WATCH_INSTANCES);
-        let watched = watched.and_then(|bytes| discovery::WatchRequest::decode(bytes.clone()).ok());
-        self.is_native() && !is_renewal && watched.is_none_or(|watch| watch.service != NODE_SERVICE)
+        self.is_native() && !is_renewal && !self.follows_nodes()
+    }
+
+    fn follows_nodes(&self) -> bool {
+        let request = self.requests.first().cloned().unwrap_or_default();
+        self.method == WATCH_INSTANCES
+            && discovery::WatchRequest::decode(request)
+                .is_ok_and(|watch| watch.service == NODE_SERVICE)
+    }
+
+    /// Whether its last response is work. A stream or a fetch also responds if it has nothing to deliver.
+    pub(crate) fn has_worked(&self) -> bool {
+        let (Some(method), Some(response)) = (rpc::method(&self.method), self.responses.last())
+        else {
+            return false;
+        };
+        if !self.is_work() {
+            return false;
+        }
+        let may_be_empty =
+            method.is_server_streaming() || self.method == group::FetchRequest::METHOD.path;
+        if !may_be_empty || method.is_client_streaming() {
+            return true;
+        }
+        let has_items = |message: DynamicMessage| {
+            message.fields().any(|(_, value)| matches!(value, Value::List(_) | Value::Message(_)))
+        };
+        DynamicMessage::decode(method.output(), response.clone()).is_ok_and(has_items)
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -315,11 +354,7 @@ impl Call {
     fn action(&self) -> Option<String> {
         if let Some(write) = self.write() {
             let (shown, others) = write.changes.split_at(write.changes.len().min(2));
-            let more = if others.is_empty() {
-                String::new()
-            } else {
-                format!(", and {} more", others.len())
-            };
+            let more = more(others.len());
             return Some(shown.join(", and ") + &more);
         }
         if let Some(grant) = self.grant() {
@@ -346,11 +381,7 @@ impl Call {
         if let [first, others @ ..] = &self.deliveries()[..] {
             let event = first.event.as_ref()?;
             let again = if first.attempt > 1 { " again" } else { "" };
-            let more = if others.is_empty() {
-                String::new()
-            } else {
-                format!(", and {} more", others.len())
-            };
+            let more = more(others.len());
             let data = shortened(event.data.as_deref().unwrap_or_default());
             return Some(format!(
                 "receives event {}{again}: {} {data}{more}",
@@ -376,6 +407,10 @@ impl Call {
     }
 }
 
+fn more(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(", and {count} more") }
+}
+
 fn fence(lock: Option<&kv::HeldLock>) -> String {
     lock.map(|lock| format!(" with token {}", lock.fencing_token)).unwrap_or_default()
 }
@@ -390,5 +425,32 @@ pub(crate) fn shortened(value: &[u8]) -> String {
     match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.into_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::History;
+    use quorate_client::{Put, Txn};
+
+    #[test]
+    fn a_transaction_is_a_write_by_either_branch_and_is_described_by_the_one_that_ran() {
+        let inner = Txn::new().then(Put::new("yes", "1")).otherwise(Put::new("no", "2"));
+        let nested = kv::RequestOp { request: Some(request_op::Request::Txn(inner.into())) };
+        let request = kv::TxnRequest::from(Txn::new().otherwise(nested));
+        let result = kv::ResponseOp {
+            response: Some(response_op::Response::Txn(kv::TxnResponse::default())),
+        };
+        let mut history = History::default();
+        history.example_call(
+            1,
+            request,
+            kv::TxnResponse { responses: vec![result], ..Default::default() },
+        );
+        let call = &mut history.calls[0];
+        assert_eq!(call.describe(), r#"writes "no" = 2"#);
+        call.responses.clear();
+        assert_eq!(call.write().unwrap().targets, [r#""yes""#, r#""no""#]);
     }
 }

@@ -22,6 +22,7 @@ pub(crate) const FAULTS: &[Kind] = &[
     Kind::HoldWrite,
     Kind::KillConsumer,
     Kind::DropAnswers,
+    Kind::PauseHolder,
     Kind::KillLeader,
     Kind::HoldAnswer,
     Kind::LateWrite,
@@ -29,6 +30,7 @@ pub(crate) const FAULTS: &[Kind] = &[
     Kind::KillWriter,
     Kind::PauseLeader,
     Kind::DelayWrite,
+    Kind::OrphanWrite,
     Kind::IsolateLeader,
 ];
 
@@ -68,9 +70,9 @@ impl Checked {
             let Some(launch) = launch else { return };
             match program.execute(&run, Actor::Workload, &launch).await {
                 Ok(status) if status.success() || program.stopping.is_cancelled() => {}
-                Ok(status) => run.stop(Stop::Inconclusive(
+                Ok(status) => run.stop(Stop::because_of(
+                    Actor::Workload,
                     format!("the workload failed ({status})"),
-                    Some(Actor::Workload),
                 )),
                 Err(reason) => run.stop(reason),
             }
@@ -125,18 +127,17 @@ impl Scenario for Checked {
         drop((&mut *self.task.lock().await).await);
         sleep(CALM).await;
         let has_consumers = faults::applies(Kind::KillConsumer, &run.history());
-        if has_consumers && !self.cluster.drain_groups().await? {
-            run.progress("a consumer group still has events");
+        if has_consumers {
+            run.progress("the consumers finish their events");
+            if !self.cluster.drain_groups().await? {
+                run.progress("a consumer group still has events");
+            }
         }
         Ok(())
     }
 
     async fn inject(&self, step: Step) -> Result<(), Stop> {
         self.cluster.inject(step).await
-    }
-
-    async fn check(&self) -> Result<(), Stop> {
-        Ok(())
     }
 
     async fn judge(&self) -> Result<(), Stop> {
@@ -149,7 +150,7 @@ impl Scenario for Checked {
         ];
         let launch = Launch::shell(&self.check, environment);
         run.progress("the check runs");
-        let inconclusive = |why| Stop::Inconclusive(why, Some(Actor::Check));
+        let inconclusive = |why| Stop::because_of(Actor::Check, why);
         let status = timeout(CHECK_LIMIT, Program::default().execute(run, Actor::Check, &launch))
             .await
             .map_err(|_| inconclusive(format!("the check did not end within {CHECK_LIMIT:?}")))??;

@@ -64,12 +64,16 @@ impl Cluster {
         let found = match step.fault {
             Kind::HoldWrite => aimed.hold_write().await,
             Kind::HoldAnswer => aimed.hold_answer().await,
-            Kind::DelayWrite | Kind::LateWrite => aimed.delay_write().await,
+            Kind::PauseHolder => aimed.pause_holder().await,
+            Kind::DelayWrite | Kind::LateWrite | Kind::OrphanWrite => aimed.delay_write().await,
             Kind::DropAnswers => aimed.drop_answers().await,
             Kind::KillWriter => aimed.kill_writer().await,
             Kind::KillConsumer => aimed.kill_consumer().await,
             Kind::Cut => aimed.cut().await,
-            _ => return self.hit_leader(step.fault).await,
+            Kind::KillLeader | Kind::PauseLeader | Kind::IsolateLeader => {
+                return self.hit_leader(step.fault).await;
+            }
+            other => unreachable!("a test with a cluster has no fault {other}"),
         };
         if found.is_none() {
             self.run.progress(&format!("{} finds no call to hit", step.fault));
@@ -100,7 +104,7 @@ impl Cluster {
                 sleep(OUTAGE).await;
                 nodes.resume(leader);
             }
-            _ => {
+            Kind::IsolateLeader => {
                 begin("isolated");
                 for peer_id in nodes.ids().into_iter().filter(|peer| *peer != leader) {
                     for direction in [Direction::ToPeer, Direction::FromPeer] {
@@ -115,9 +119,10 @@ impl Cluster {
                 }
                 sleep(OUTAGE).await;
             }
+            other => unreachable!("{other} is no fault of the leader"),
         }
         nodes.wait_until_ready().await;
-        self.run.end_fault("");
+        self.run.end_fault();
         Ok(())
     }
 

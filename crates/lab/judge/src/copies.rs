@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     call::Actor,
-    history::Printed,
+    history::{Pipe, Printed},
     process::{Group, Launch, Process},
     rpc::Gate,
     run::{Run, Stop},
@@ -83,8 +83,8 @@ impl Program {
         actor: Actor,
         launch: &Launch,
     ) -> Result<ExitStatus, Stop> {
-        let (process, pipes) = Process::start(launch, &run.quorate)
-            .map_err(|error| Stop::Inconclusive(format!("{actor} cannot start: {error}"), None))?;
+        let (process, pipes) = Process::start(launch, &run.quorate, &run.shared_dir())
+            .map_err(|error| Stop::inconclusive(format!("{actor} cannot start: {error}")))?;
         *lock(&self.running) = Some(Running { group: process.group, input: pipes.input });
         let has_ended = CancellationToken::new();
         let end = async {
@@ -98,7 +98,7 @@ impl Program {
         };
         let output = async {
             tokio::select! {
-                _ = async { tokio::join!(record(run, actor, true, pipes.output), record(run, actor, false, pipes.errors)) } => {}
+                _ = async { tokio::join!(record(run, actor, Pipe::Output, pipes.output), record(run, actor, Pipe::Errors, pipes.errors)) } => {}
                 // A process that has left the group may keep the pipes open.
                 () = async { has_ended.cancelled().await; sleep(GRACE).await } => {}
             }
@@ -118,21 +118,23 @@ impl Program {
 }
 
 /// Records the lines of a pipe until it ends, or until there are too many.
-async fn record(run: &Run, actor: Actor, is_stdout: bool, pipe: impl AsyncRead + Unpin) {
-    let mut pipe = BufReader::new(pipe);
+async fn record(run: &Run, actor: Actor, pipe: Pipe, reader: impl AsyncRead + Unpin) {
+    let mut reader = BufReader::new(reader);
     loop {
         let mut bytes = Vec::new();
-        if !matches!((&mut pipe).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await, Ok(1..))
-        {
+        if !matches!(
+            (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await,
+            Ok(1..)
+        ) {
             return;
         }
         let line = run.line(String::from_utf8_lossy(&bytes).trim_end().to_owned());
         let mut history = run.history();
         if history.output.len() >= LINES_MAX {
             let why = format!("{actor} floods its output: the run has more than {LINES_MAX} lines");
-            return run.stop(Stop::Inconclusive(why, Some(actor)));
+            return run.stop(Stop::because_of(actor, why));
         }
-        history.output.push(Printed { actor, is_stdout, line });
+        history.output.push(Printed { actor, pipe, line });
     }
 }
 
@@ -193,7 +195,7 @@ impl Copies {
             "copy {copy} did not {expected} within {:?} (--start-timeout)",
             self.start_limit
         );
-        Err(Stop::Inconclusive(why, Some(Actor::Copy(copy))))
+        Err(Stop::because_of(Actor::Copy(copy), why))
     }
 
     pub(crate) fn pause(&self, copy: u64) {
@@ -235,8 +237,9 @@ async fn supervise(run: &Run, copy: u64, program: &Program, launch: &Launch) -> 
             let why = format!(
                 "{actor} ended before any fault ({status}); it must run until it is stopped"
             );
-            return Err(Stop::Inconclusive(why, Some(actor)));
+            return Err(Stop::because_of(actor, why));
         }
+        run.progress(&format!("{actor} has ended ({status}), and starts again"));
         if timeout(RESTART_DELAY, program.stopping.cancelled()).await.is_ok() {
             return Ok(());
         }

@@ -10,12 +10,12 @@ use tokio::time::sleep;
 use crate::{
     call::{Actor, Call, CallId, Grant},
     copies::Copies,
-    history::{History, Line},
+    history::History,
     plan::{Kind, Step},
     run::Run,
-    trap::{Caught, Point, Trap},
+    trap::{AIM_LIMIT, Caught, Point, Trap},
 };
-use quorate_proto::{Unary as _, group::v1::FetchRequest};
+use quorate_proto::group::v1::{FetchRequest, SettleRequest};
 
 /// The longest pause of a holder, and how much longer than its TTL it may be.
 const PAUSE_MAX: Duration = Duration::from_secs(120);
@@ -23,6 +23,9 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(8);
 
 /// How long a fault waits for a call that shows its effect.
 const EFFECT_LIMIT: Duration = Duration::from_secs(4);
+
+/// How long a late write waits for others that overtake it.
+const RIVALS_LIMIT: Duration = Duration::from_secs(6);
 
 /// The delay of `delay-write`.
 const DELAY: Duration = Duration::from_millis(1_200);
@@ -38,14 +41,16 @@ const CUT: Duration = Duration::from_secs(3);
 
 /// Whether the copies have made the kind of call that a fault needs.
 pub(crate) fn applies(kind: Kind, history: &History) -> bool {
+    let has_writes = || history.of_copies().any(|call| call.write().is_some());
     match kind {
-        Kind::HoldWrite | Kind::HoldAnswer => history.has_grants(),
-        Kind::DelayWrite | Kind::LateWrite | Kind::DropAnswers | Kind::KillWriter => {
-            history.of_copies().any(|call| call.write().is_some())
-        }
-        Kind::KillConsumer => {
-            history.of_copies().any(|call| call.method == FetchRequest::METHOD.path)
-        }
+        Kind::HoldWrite => history.has_grants() && has_writes(),
+        Kind::HoldAnswer | Kind::PauseHolder => history.has_grants(),
+        Kind::DelayWrite
+        | Kind::LateWrite
+        | Kind::OrphanWrite
+        | Kind::DropAnswers
+        | Kind::KillWriter => has_writes(),
+        Kind::KillConsumer => history.of_copies().any(|call| !call.deliveries().is_empty()),
         _ => true,
     }
 }
@@ -65,8 +70,7 @@ impl Aimed<'_> {
         let caught = self.run.traps.set(Point::Request, matches).catch(self.step.skip).await?;
         let copy = caught.copy;
         let write = caught.call;
-        let ending = self.pause_holder(&caught, "just before its write").await?;
-        self.run.end_fault(ending);
+        self.pause_until_handover(copy, Some(write), "just before its write").await?;
         drop(caught);
         self.await_outcome(write).await;
         self.copies.resume(copy);
@@ -78,10 +82,67 @@ impl Aimed<'_> {
         let matches = |call: &Call, history: &History| history.held_by(call.actor).is_some();
         let caught = self.run.traps.set(Point::Answer, matches).catch(self.step.skip).await?;
         let copy = caught.copy;
-        let ending = self.pause_holder(&caught, "just before an answer reaches it").await?;
-        self.run.end_fault(ending);
-        let first = self.run.history().calls.len();
+        self.pause_until_handover(copy, Some(caught.call), "just before an answer reaches it")
+            .await?;
         drop(caught);
+        self.resume_former_holder(copy).await;
+        Some(())
+    }
+
+    /// Pauses a holder while it waits for no answer, so during its own work, such as a call to another system.
+    pub(crate) async fn pause_holder(&self) -> Option<()> {
+        let working = || {
+            let history = self.run.history();
+            self.copies.numbers().find(|copy| {
+                let Some(grant) = history.held_by(Actor::Copy(*copy)) else { return false };
+                let mut own =
+                    history.calls[grant.call..].iter().filter(|call| call.actor == grant.holder);
+                own.all(|call| call.is_answered || call.left.is_some() || !call.is_work())
+            })
+        };
+        let copy = self.run.wait(AIM_LIMIT, working).await?;
+        self.pause_until_handover(copy, None, "during its own work").await?;
+        self.resume_former_holder(copy).await;
+        Some(())
+    }
+
+    /// Pauses a holder until another copy has got its lock, and has written or released it.
+    async fn pause_until_handover(
+        &self,
+        copy: u64,
+        caught: Option<CallId>,
+        moment: &str,
+    ) -> Option<()> {
+        let grant = self.run.history().held_by(Actor::Copy(copy))?.clone();
+        self.copies.pause(copy);
+        let text =
+            format!("copy {copy} is paused {moment}, while it holds the lock {:?}", grant.lock);
+        self.run.begin_fault(self.step.fault, &[copy], text);
+        self.run.involve([grant.call].into_iter().chain(caught));
+        let successor = || {
+            let last = self.run.history().last_grant(&grant.lock).cloned();
+            last.filter(|last| last.token > grant.token)
+        };
+        let limit = PAUSE_MAX.min(grant.lasts + HANDOVER_LIMIT);
+        let Some(Grant { call, holder, .. }) = self.run.wait(limit, successor).await else {
+            // Such a pause proves nothing about the lock.
+            self.run.edit_fault(|fault| fault.has_hit = false);
+            self.run.progress(&format!("no other copy has got the lock within {limit:?}"));
+            self.run
+                .end_fault_with(format!("copy {copy} continues; no other copy has got the lock"));
+            return Some(());
+        };
+        let write = || write_of(holder, &self.run.history().calls[call..]);
+        let has_released = || self.run.history().held_by(holder).is_none();
+        self.run.until(EFFECT_LIMIT, || write().is_some() || has_released()).await;
+        self.run.involve([call].into_iter().chain(write()));
+        self.run.end_fault_with(format!("copy {copy} continues; its lock has passed to {holder}"));
+        Some(())
+    }
+
+    /// Resumes a copy, and adds its next write to the story, unless it has a new lock by then.
+    async fn resume_former_holder(&self, copy: u64) {
+        let first = self.run.history().calls.len();
         self.copies.resume(copy);
         let stale_write = || {
             let history = self.run.history();
@@ -90,58 +151,45 @@ impl Aimed<'_> {
         };
         let write = self.run.wait(DELAY, stale_write).await;
         self.run.involve(write);
-        Some(())
     }
 
-    /// Pauses a holder until another copy has got its lock and written. Returns the sentence about the end.
-    async fn pause_holder(&self, caught: &Caught, moment: &str) -> Option<String> {
-        let copy = caught.copy;
-        let grant = self.run.history().held_by(Actor::Copy(copy))?.clone();
-        self.copies.pause(copy);
-        self.begin(
-            caught,
-            format!("copy {copy} is paused {moment}, while it holds the lock {:?}", grant.lock),
-        );
-        self.run.involve([grant.call]);
-        let successor = || {
-            self.run
-                .history()
-                .last_grant(&grant.lock)
-                .filter(|last| last.token > grant.token)
-                .cloned()
-        };
-        let limit = PAUSE_MAX.min(grant.lasts + HANDOVER_LIMIT);
-        let Some(Grant { call, holder, .. }) = self.run.wait(limit, successor).await else {
-            // Such a pause proves nothing about the lock.
-            self.run.edit_fault(|fault| fault.has_hit = false);
-            self.run.progress(&format!("no other copy has got the lock within {limit:?}"));
-            return Some(format!("copy {copy} continues; no other copy has got the lock"));
-        };
-        let write = self
-            .run
-            .wait(EFFECT_LIMIT, || write_of(holder, &self.run.history().calls[call..]))
-            .await;
-        self.run.involve([call].into_iter().chain(write));
-        Some(format!("copy {copy} continues; its lock has passed to {holder}"))
-    }
-
-    /// Delays a write and its retries: for a moment, or for `late-write` until the client has given up.
+    /// Delays a write and its retries. `delay-write` does so for a moment. `late-write` waits until the client has
+    /// given up, and `orphan-write` kills it; both then wait for other writes that the late one can spoil.
     pub(crate) async fn delay_write(&self) -> Option<()> {
+        let kind = self.step.fault;
         let mut trap = self.run.traps.set(Point::Request, |call, _| call.write().is_some());
         let caught = trap.catch(self.step.skip).await?;
         let copy = caught.copy;
-        let write = caught.call;
-        self.begin(&caught, format!("a write of copy {copy} is delayed in the network"));
-        let limit = if self.step.fault == Kind::LateWrite { GIVE_UP_LIMIT } else { DELAY };
+        let call = caught.call;
+        let mut text = format!("a write of copy {copy} is delayed in the network");
+        if kind == Kind::OrphanWrite {
+            text += ", and the copy is killed";
+            self.copies.kill(copy);
+        }
+        self.begin(&caught, text);
+        let limit = if kind == Kind::DelayWrite { DELAY } else { GIVE_UP_LIMIT };
         let (attempts, has_given_up) = self.hold_attempts(trap, caught, limit).await;
-        let after =
-            if has_given_up { format!(", after copy {copy} has given up") } else { String::new() };
-        self.run.end_fault(format!("the delayed write arrives{after}"));
+        if has_given_up && kind != Kind::DelayWrite {
+            self.await_rivals(call).await;
+        }
+        let after = if has_given_up { ", after its sender has stopped waiting" } else { "" };
+        self.run.end_fault_with(format!("the delayed write arrives{after}"));
         // The first attempt arrives first, so that the history knows which one has taken effect.
         let mut attempts = attempts.into_iter();
         drop(attempts.next());
-        self.await_outcome(write).await;
+        self.await_outcome(call).await;
         Some(())
+    }
+
+    /// Waits for two later writes to the keys or streams of a held one. The first may only repeat it.
+    async fn await_rivals(&self, held: CallId) {
+        let write = self.run.history().calls[held].write().unwrap_or_default();
+        let has_two = || {
+            let history = self.run.history();
+            let later = history.calls[held..].iter().filter_map(Call::committed);
+            later.filter(|other| other.overlaps(&write)).nth(1).is_some()
+        };
+        self.run.until(RIVALS_LIMIT, has_two).await;
     }
 
     /// Withholds the answers to a committed write and to its retries, until the client gives up.
@@ -153,13 +201,12 @@ impl Aimed<'_> {
         let (attempts, has_given_up) = self.hold_attempts(trap, caught, GIVE_UP_LIMIT).await;
         let last_wait =
             attempts.iter().filter_map(|attempt| self.run.history().calls[attempt.call].left).max();
-        let end = match last_wait {
-            Some(time) if has_given_up => {
-                Line { time, text: format!("copy {copy} gives up waiting for an answer") }
-            }
-            _ => self.run.line(format!("copy {copy} gets its answer at last")),
-        };
-        self.run.edit_fault(|fault| fault.end = Some(end));
+        if has_given_up {
+            self.run.end_fault_with(format!("copy {copy} gives up waiting for an answer"));
+            self.run.edit_fault(|fault| fault.end = last_wait);
+        } else {
+            self.run.end_fault_with(format!("copy {copy} gets its answer at last"));
+        }
         Some(())
     }
 
@@ -205,7 +252,7 @@ impl Aimed<'_> {
         );
         self.copies.kill(caught.copy);
         caught.discard();
-        self.run.end_fault("");
+        self.run.end_fault();
         Some(())
     }
 
@@ -224,16 +271,29 @@ impl Aimed<'_> {
         );
         self.copies.kill(caught.copy);
         caught.discard();
-        self.run.end_fault("");
+        self.run.end_fault();
 
+        self.follow_redelivery(&settle).await;
+        Some(())
+    }
+
+    /// Adds both deliveries of an unacknowledged event to the story, each with its consumer's next write.
+    async fn follow_redelivery(&self, settle: &Call) {
         let positions = settle.acknowledged();
+        let group = settle.of::<SettleRequest>().unwrap_or_default().0.group;
         let has_event = |call: &&Call| {
             let mut events = call.deliveries().into_iter().filter_map(|delivery| delivery.event);
             events.any(|event| positions.contains(&event.position))
+                && call.of::<FetchRequest>().is_some_and(|(fetch, _)| fetch.group == group)
         };
-        let first = self.run.history().calls.iter().rfind(has_event)?.id;
-        let write = write_of(settle.actor, &self.run.history().calls[first..settle.id]);
-        self.run.involve([first].into_iter().chain(write));
+        let first = self.run.history().calls[..settle.id]
+            .iter()
+            .filter(|call| call.actor == settle.actor)
+            .rfind(has_event)
+            .map(|call| call.id);
+        let write = first
+            .and_then(|first| write_of(settle.actor, &self.run.history().calls[first..settle.id]));
+        self.run.involve(first.into_iter().chain(write));
         let redelivery = || {
             let history = self.run.history();
             history.calls.iter().filter(|call| call.time() > settle.start).find(has_event).cloned()
@@ -245,7 +305,6 @@ impl Aimed<'_> {
                 .await;
             self.run.involve([again.id].into_iter().chain(write));
         }
-        Some(())
     }
 
     /// Cuts a copy off from all nodes. The relay records whether that hits a call.
@@ -260,7 +319,7 @@ impl Aimed<'_> {
         self.copies.get(copy).gate.set_cut(true);
         sleep(CUT).await;
         self.copies.get(copy).gate.set_cut(false);
-        self.run.end_fault(format!("copy {copy} reaches the cluster again"));
+        self.run.end_fault_with(format!("copy {copy} reaches the cluster again"));
         self.run.history().faults.last()?.has_hit.then_some(())
     }
 

@@ -37,8 +37,9 @@ pub(crate) struct Fault {
     pub(crate) kind: Kind,
     pub(crate) copies: Vec<u64>,
     pub(crate) start: Line,
-    /// Its text is empty if the end needs no sentence.
-    pub(crate) end: Option<Line>,
+    pub(crate) end: Option<Duration>,
+    /// The sentence about its end, if that needs one.
+    pub(crate) ending: Option<String>,
     /// The calls that it has caught, and those that explain its effect.
     pub(crate) calls: Vec<CallId>,
     /// Whether it has hit the program itself. A fault of a node never does, because the clients hide it.
@@ -55,8 +56,15 @@ pub(crate) struct Line {
 #[derive(Clone, Debug)]
 pub(crate) struct Printed {
     pub(crate) actor: Actor,
-    pub(crate) is_stdout: bool,
+    pub(crate) pipe: Pipe,
     pub(crate) line: Line,
+}
+
+/// Standard output or standard error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pipe {
+    Output,
+    Errors,
 }
 
 impl History {
@@ -74,6 +82,7 @@ impl History {
             start: now,
             end: None,
             outcome: Outcome::Unknown,
+            worked: None,
             left: None,
             is_answered: false,
         });
@@ -98,6 +107,9 @@ impl History {
         self.bytes += size_of::<Bytes>() + message.len();
         self.calls[id].responses.push(message);
         self.end(now, id, Outcome::Ok);
+        if self.calls[id].has_worked() {
+            self.calls[id].worked = Some(now);
+        }
         if let Some(grant) = self.calls[id].grant()
             && self.last_grant(&grant.lock).is_none_or(|last| last.token < grant.token)
         {
@@ -121,8 +133,17 @@ impl History {
     ) -> CallId {
         let id = self.begin(start, actor, "");
         self.calls[id].text = text;
-        self.end(now, id, outcome);
+        self.answer(now, id, outcome);
         id
+    }
+
+    /// Records the end of a call of an exercise.
+    pub(crate) fn answer(&mut self, now: Duration, id: CallId, outcome: Outcome) {
+        if outcome == Outcome::Ok {
+            self.calls[id].worked = Some(now);
+        }
+        self.calls[id].is_answered = outcome != Outcome::Unknown;
+        self.end(now, id, outcome);
     }
 
     pub(crate) fn set_state(&mut self, now: Duration, copy: u64, state: &str) {
@@ -143,6 +164,12 @@ impl History {
         self.locks.values().any(|(grant, _)| matches!(grant.holder, Actor::Copy(_)))
     }
 
+    pub(crate) fn has_holder(&self) -> bool {
+        self.locks
+            .values()
+            .any(|(grant, is_held)| *is_held && matches!(grant.holder, Actor::Copy(_)))
+    }
+
     pub(crate) fn last_grant(&self, lock: &str) -> Option<&Grant> {
         self.locks.get(lock).map(|(grant, _)| grant)
     }
@@ -154,7 +181,7 @@ impl History {
     }
 
     /// The calls of the copies.
-    pub(crate) fn of_copies(&self) -> impl DoubleEndedIterator<Item = &Call> {
+    pub(crate) fn of_copies(&self) -> impl Iterator<Item = &Call> {
         self.calls.iter().filter(|call| matches!(call.actor, Actor::Copy(_)))
     }
 
@@ -187,5 +214,40 @@ impl History {
                 .is_some_and(|other| other.overlaps(&write) && !other.is_retry_of(&write))
         });
         rivals.max_by_key(|other| other.time())
+    }
+}
+
+/// Histories for tests, in which call `n` happens at second `n`.
+#[cfg(test)]
+impl History {
+    pub(crate) fn example_call<R: quorate_proto::Unary>(
+        &mut self,
+        copy: u64,
+        request: R,
+        response: R::Response,
+    ) -> CallId {
+        use prost::Message as _;
+
+        let now = Duration::from_secs(self.calls.len() as u64);
+        let id = self.begin(now, Actor::Copy(copy), R::METHOD.path);
+        self.request(id, request.encode_to_vec().into());
+        self.response(now, id, response.encode_to_vec().into());
+        self.calls[id].is_answered = true;
+        id
+    }
+
+    /// A fault of copy 1, just after the last call.
+    pub(crate) fn example_fault(&mut self, kind: Kind, calls: Vec<CallId>) {
+        let time = Duration::from_secs(self.calls.len() as u64) - Duration::from_millis(500);
+        let start = Line { time, text: format!("copy 1 meets {kind}") };
+        self.faults.push(Fault {
+            kind,
+            copies: vec![1],
+            start,
+            end: Some(time),
+            ending: None,
+            calls,
+            has_hit: true,
+        });
     }
 }

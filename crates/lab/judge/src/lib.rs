@@ -2,12 +2,14 @@
 //!
 //! `test` drives one run. It starts the `copies`, whose calls pass a `relay` and enter the `history`. For each step of
 //! the `plan`, `faults` sets a `trap` in the relays. A `scenario` brings the workload and the verdict: the user's `check`,
-//! or one of the `exercises`. `report` turns the history into a story and files.
+//! or one of the `exercises`. `evidence` decides whether that verdict means anything.
+//! `report` turns the history into a story and files.
 
 mod call;
 mod check;
 mod cluster;
 mod copies;
+mod evidence;
 mod exercises;
 mod faults;
 mod history;

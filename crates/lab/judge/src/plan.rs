@@ -18,8 +18,10 @@ const PAUSE_MS_MAX: u64 = 700;
 pub(crate) enum Kind {
     HoldWrite,
     HoldAnswer,
+    PauseHolder,
     DelayWrite,
     LateWrite,
+    OrphanWrite,
     DropAnswers,
     KillWriter,
     KillConsumer,
@@ -31,6 +33,7 @@ pub(crate) enum Kind {
     FailBackend,
     ReplaceBackends,
     StaleCandidate,
+    SecondVote,
     KillVoter,
     KillAll,
 }

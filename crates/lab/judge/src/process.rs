@@ -71,7 +71,11 @@ impl Group {
 
 impl Process {
     /// Starts a program, which finds `quorate` in its `PATH`.
-    pub(crate) fn start(launch: &Launch, quorate: &Path) -> io::Result<(Self, Pipes)> {
+    pub(crate) fn start(
+        launch: &Launch,
+        quorate: &Path,
+        shared_dir: &Path,
+    ) -> io::Result<(Self, Pipes)> {
         let (program, arguments) = launch.command.split_first().ok_or(io::ErrorKind::NotFound)?;
         let mut command = Command::new(program);
         for variable in FOREIGN_VARIABLES {
@@ -83,6 +87,7 @@ impl Process {
         let mut child = command
             .args(arguments)
             .env("PATH", path)
+            .env("QUORATE_TEST_DIR", shared_dir)
             // Otherwise Python keeps its output until it exits, and a kill loses it.
             .env("PYTHONUNBUFFERED", "1")
             .envs(launch.environment.iter().cloned())

@@ -31,8 +31,23 @@ const HISTORY_BYTES_MAX: usize = 512 << 20;
 #[derive(Clone, Debug)]
 pub(crate) enum Stop {
     Failed(Box<Violation>),
-    /// One sentence, and whose last output explains it.
-    Inconclusive(String, Option<Actor>),
+    Inconclusive {
+        /// One sentence.
+        why: String,
+        /// Whose last output explains it.
+        output_of: Option<Actor>,
+    },
+}
+
+impl Stop {
+    pub(crate) fn inconclusive(why: impl Into<String>) -> Self {
+        Self::Inconclusive { why: why.into(), output_of: None }
+    }
+
+    /// Inconclusive because of what a program did.
+    pub(crate) fn because_of(actor: Actor, why: impl Into<String>) -> Self {
+        Self::Inconclusive { why: why.into(), output_of: Some(actor) }
+    }
 }
 
 /// A rule that the program has broken.
@@ -58,13 +73,13 @@ impl From<Violation> for Stop {
 
 impl From<quorate_client::Error> for Stop {
     fn from(error: quorate_client::Error) -> Self {
-        Self::Inconclusive(format!("a call of the laboratory itself failed: {error}"), None)
+        Self::inconclusive(format!("a call of the laboratory itself failed: {error}"))
     }
 }
 
 impl From<io::Error> for Stop {
     fn from(error: io::Error) -> Self {
-        Self::Inconclusive(format!("the laboratory cannot continue: {error}"), None)
+        Self::inconclusive(format!("the laboratory cannot continue: {error}"))
     }
 }
 
@@ -99,6 +114,11 @@ impl Run {
         }
     }
 
+    /// A directory for the files of the programs, which is empty at the start.
+    pub(crate) fn shared_dir(&self) -> PathBuf {
+        self.dir.join("shared")
+    }
+
     pub(crate) fn now(&self) -> Duration {
         self.start.elapsed()
     }
@@ -112,7 +132,7 @@ impl Run {
         if history.bytes > HISTORY_BYTES_MAX {
             let size = HISTORY_BYTES_MAX >> 20;
             let why = format!("the calls exceed {size} MiB; shorten --duration, or send less");
-            self.stop(Stop::Inconclusive(why, None));
+            self.stop(Stop::inconclusive(why));
         }
         history
     }
@@ -170,6 +190,7 @@ impl Run {
             copies: copies.to_vec(),
             start: self.line(text),
             end: None,
+            ending: None,
             calls: Vec::new(),
             has_hit: !copies.is_empty(),
         });
@@ -187,9 +208,14 @@ impl Run {
         self.edit_fault(|fault| fault.calls.extend(calls));
     }
 
-    pub(crate) fn end_fault(&self, text: impl Into<String>) {
-        let end = self.line(text.into());
-        self.edit_fault(|fault| fault.end = Some(end));
+    pub(crate) fn end_fault(&self) {
+        self.edit_fault(|fault| fault.end = Some(self.now()));
+    }
+
+    /// Ends the newest fault with a sentence for its story.
+    pub(crate) fn end_fault_with(&self, text: impl Into<String>) {
+        self.end_fault();
+        self.edit_fault(|fault| fault.ending = Some(text.into()));
     }
 
     pub(crate) fn has_fault(&self) -> bool {

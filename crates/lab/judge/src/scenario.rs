@@ -18,7 +18,9 @@ pub(crate) trait Scenario: Send + Sync {
     async fn inject(&self, step: Step) -> Result<(), Stop>;
 
     /// Checks the rules that hold at any time. It runs after each fault, so that a failure ends the run early.
-    async fn check(&self) -> Result<(), Stop>;
+    async fn check(&self) -> Result<(), Stop> {
+        Ok(())
+    }
 
     /// Gives the verdict, after the copies have ended.
     async fn judge(&self) -> Result<(), Stop> {

@@ -1,6 +1,4 @@
 //! One run of a test, from its temporary directory to its report.
-//!
-//! A run passes only if its scenario finds nothing, a fault has hit the program, and the program has worked after that.
 
 use std::{env, ffi::OsString, fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -8,13 +6,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    call::{Actor, Call, Outcome},
     check::{self, Check, Checked},
     cluster::Cluster,
     copies::Copies,
+    evidence,
     exercises::Exercise,
     faults,
-    history::History,
     plan::{Kind, Plan, PlanError, Step},
     process::Launch,
     report::{Recording, Report, ToJson},
@@ -23,6 +20,10 @@ use crate::{
 };
 use quorate_runtime::{catch_panic_async, private};
 use quorate_types::Rng;
+
+/// How long a program may take to work again after the faults. It exceeds the default TTL and ack timeout.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What gives the verdict.
 #[derive(Clone, Debug)]
@@ -99,9 +100,9 @@ impl Test {
         let conducted = Box::pin(catch_panic_async(self.conduct(&run, &copies, &mut plan)));
         let ending = tokio::select! {
             biased;
-            () = interrupted.cancelled() => Err(Stop::Inconclusive("the run was interrupted".to_owned(), None)),
+            () = interrupted.cancelled() => Err(Stop::inconclusive("the run was interrupted")),
             reason = run.stopped() => Err(reason),
-            ending = conducted => ending.unwrap_or_else(|panic| Err(Stop::Inconclusive(format!("the laboratory has failed: {panic}"), None))),
+            ending = conducted => ending.unwrap_or_else(|panic| Err(Stop::inconclusive(format!("the laboratory has failed: {panic}")))),
         };
         let report =
             Report::new(run.history().clone(), plan, ending.err(), run.now(), self.to_json);
@@ -125,6 +126,7 @@ impl Test {
         plan: &mut Plan,
     ) -> Result<(), Stop> {
         private::create_dir(&run.dir)?;
+        private::create_dir(&run.shared_dir())?;
         let scenario = self.scenario(run, copies).await?;
         for copy in copies.numbers() {
             let mut environment = scenario.environment(copy)?;
@@ -136,19 +138,23 @@ impl Test {
         let faults = async {
             self.inject_all(run, &*scenario, plan).await?;
             run.progress("the program recovers");
+            let give_up = run.now() + RECOVERY_LIMIT;
+            while !evidence::has_recovered(&run.history()) && run.now() < give_up {
+                sleep(RECOVERY_INTERVAL).await;
+            }
             run.recovering.cancel();
             Ok(())
         };
         tokio::try_join!(scenario.work(), faults)?;
-        // The last calls of a copy, such as the release of its lock, are no work.
-        let doubt = self.doubt(&run.history(), plan);
+
+        // This comes before the copies stop, because their last calls, such as the release of a lock, are no work.
+        evidence::require_work(&run.history())?;
+        // An exercise is about its faults, so a program must not evade one.
+        let needs_each = matches!(self.subject, Subject::Exercise(_));
+        let proof = evidence::require_faults(&run.history(), plan, needs_each);
         copies.stop().await;
-        match (scenario.judge().await, doubt) {
-            (_, Some(Doubt::NoWork(why))) | (Ok(()), Some(Doubt::Unproven(why))) => {
-                Err(Stop::Inconclusive(why, Some(Actor::Copy(1))))
-            }
-            (verdict, _) => verdict,
-        }
+        scenario.judge().await?;
+        proof
     }
 
     async fn scenario(
@@ -175,81 +181,37 @@ impl Test {
         scenario: &dyn Scenario,
         plan: &mut Plan,
     ) -> Result<(), Stop> {
+        if let Faults::None(duration) = self.faults {
+            sleep(duration).await;
+        }
         let start = run.now();
-        let mut rng = Rng::new(quorate_runtime::seed());
-        let mut kinds = self.subject.faults().iter().copied();
-        let mut endless = kinds.clone().cycle();
-        loop {
-            let mut draw = |kind| {
-                let earlier = plan.0.iter().filter(|step| step.fault == kind).count();
-                Step::draw(kind, earlier, &mut rng)
-            };
-            let step = match &self.faults {
-                Faults::Once => kinds.next().map(draw),
-                Faults::For(duration) if run.now() >= start + *duration => None,
-                Faults::For(_) => {
-                    endless.find(|kind| faults::applies(*kind, &run.history())).map(&mut draw)
-                }
-                Faults::Plan(saved) => saved.0.get(plan.0.len()).copied(),
-                Faults::None(duration) => {
-                    sleep(*duration).await;
-                    None
-                }
-            };
-            let Some(step) = step else { return Ok(()) };
+        while let Some(step) = self.next_step(run, plan, start) {
             plan.0.push(step);
             sleep(Duration::from_millis(step.after_ms)).await;
             scenario.inject(step).await?;
             scenario.check().await?;
         }
+        Ok(())
     }
 
-    fn doubt(&self, history: &History, plan: &Plan) -> Option<Doubt> {
-        let successes =
-            history.calls.iter().filter(|call| call.actor != Actor::Workload && call.is_work());
-        let successes = successes.filter(|call| call.outcome == Outcome::Ok).map(Call::time);
-        let Some(last_work) = successes.chain(history.messages.last().map(|(time, _)| *time)).max()
-        else {
-            return Some(Doubt::NoWork(
-                "the program did no work: none of its calls has succeeded".to_owned(),
-            ));
+    /// The step after those of `plan`, which began at `start`.
+    fn next_step(&self, run: &Run, plan: &Plan, start: Duration) -> Option<Step> {
+        let kinds = self.subject.faults();
+        let kind = match &self.faults {
+            Faults::None(_) => return None,
+            Faults::Plan(saved) => return saved.0.get(plan.0.len()).copied(),
+            Faults::Once => *kinds.get(plan.0.len())?,
+            Faults::For(duration) if run.now() - start >= *duration => return None,
+            Faults::For(_) => {
+                let last = plan
+                    .0
+                    .last()
+                    .and_then(|step| kinds.iter().position(|kind| *kind == step.fault));
+                let mut following = kinds.iter().cycle().skip(last.map_or(0, |last| last + 1));
+                *following.find(|kind| faults::applies(**kind, &run.history()))?
+            }
         };
-        if plan.0.is_empty() {
-            return Some(Doubt::Unproven(
-                "nothing went wrong, but the run had no faults".to_owned(),
-            ));
-        }
-        let hits: Vec<_> = history.faults.iter().filter(|fault| fault.has_hit).collect();
-        if hits.first().is_some_and(|first| last_work < first.start.time) {
-            let why = "the program hangs or has no work: none of its calls has succeeded since the first fault hit it";
-            return Some(Doubt::Unproven(why.to_owned()));
-        }
-        if hits.is_empty() {
-            return Some(Doubt::Unproven(
-                "no fault has hit the program: it hangs, or makes too few calls".to_owned(),
-            ));
-        }
-        // An exercise is about its faults, so a program must not evade one.
-        let begun = |kind| {
-            history
-                .faults
-                .iter()
-                .any(|fault| fault.kind == kind && (fault.has_hit || fault.copies.is_empty()))
-        };
-        let missed = plan.0.iter().find(|step| !begun(step.fault));
-        match (&self.subject, missed) {
-            (Subject::Exercise(_), Some(step)) => Some(Doubt::Unproven(format!(
-                "the fault {} has not hit the program; does it follow the task?",
-                step.fault
-            ))),
-            _ => None,
-        }
+        let earlier = plan.0.iter().filter(|step| step.fault == kind).count();
+        Some(Step::draw(kind, earlier, &mut Rng::new(quorate_runtime::seed())))
     }
-}
-
-/// Why a run cannot pass.
-enum Doubt {
-    /// It cannot fail either.
-    NoWork(String),
-    Unproven(String),
 }

@@ -20,7 +20,7 @@ use crate::{
 use quorate_types::lock;
 
 /// How long a fault waits for a call that matches its rule.
-const AIM_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const AIM_LIMIT: Duration = Duration::from_secs(5);
 
 /// The most calls that wait for the fault to look at them. Further ones pass.
 const CAUGHT_MAX: usize = 1_024;

@@ -3,7 +3,14 @@
 //! The customer always asks for the whole balance, and each deposit is smaller than the one before. So a withdrawal that
 //! arrives after another one overdraws the account. Commands overlap only while a fault delays one.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::time::sleep;
 
@@ -51,6 +58,8 @@ pub(super) struct Account {
     cluster: Cluster,
     customer: Customer,
     commands: Mutex<Vec<Command>>,
+    /// Whether a deposit overtakes a delayed command, instead of a withdrawal. The balance then still covers it.
+    is_depositing: AtomicBool,
 }
 
 impl Account {
@@ -59,6 +68,7 @@ impl Account {
             customer: Customer::new(&cluster.run, &cluster.copies),
             cluster,
             commands: Mutex::default(),
+            is_depositing: AtomicBool::new(false),
         }
     }
 
@@ -109,6 +119,10 @@ impl Account {
                 || (run.has_fault() && run.now() > impatient)
         };
         run.until(PROGRESS_LIMIT, may_continue).await;
+        if self.is_depositing.load(Ordering::Relaxed) && self.open().is_some() {
+            self.deposit(1).await?;
+            self.customer.await_answer(index, PROGRESS_LIMIT).await;
+        }
         sleep(PACE).await;
         self.check_progress(PROGRESS_LIMIT)
     }
@@ -166,7 +180,7 @@ impl Account {
                 continue;
             };
             let previous = events[..index].iter().rfind(|other| other.r#type != "Deposited");
-            let rival = earlier.or(previous.filter(|_| amount > balance));
+            let rival = if amount > balance { earlier.or(previous) } else { earlier };
             let evidence =
                 Vec::from_iter(rival.and_then(|rival| data::writer(&self.cluster, rival)));
             let lines = request.map(Request::lines).unwrap_or_default();
@@ -232,6 +246,8 @@ impl Scenario for Account {
     }
 
     async fn inject(&self, step: Step) -> Result<(), Stop> {
+        self.is_depositing
+            .store(step.fault == Kind::DelayWrite && step.skip > 0, Ordering::Relaxed);
         self.cluster.inject(step).await
     }
 

@@ -45,9 +45,12 @@ const REQUEST: &str = "quote tea";
 /// How long the customer waits for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long a backend is broken, and the most calls that it may get in that time.
-const OUTAGE: Duration = Duration::from_secs(4);
-const CALLS_MAX: usize = 12;
+/// How long a backend hangs.
+const HANG: Duration = Duration::from_secs(4);
+
+/// For how many requests a backend fails, and the most calls that it may get meanwhile. Without a breaker it gets a third.
+const FAILING_REQUESTS: usize = 90;
+const CALLS_MAX: usize = 20;
 
 /// How long a backend still serves after its deregistration.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -69,6 +72,8 @@ struct State {
     wasted: Vec<CallId>,
     /// The prices that backends have returned for the current request.
     prices: Vec<String>,
+    /// The number of requests that have their answer.
+    answered: usize,
     /// The number of backends so far.
     started: usize,
 }
@@ -138,6 +143,7 @@ impl Caller {
     fn verify(&self, request: &Request) -> Result<(), Stop> {
         let mut state = lock(&self.state);
         let prices = std::mem::take(&mut state.prices);
+        state.answered += 1;
         let number = request.number;
         let text = match &request.answer {
             Some(answer) if prices.contains(&answer.text) => return Ok(()),
@@ -224,21 +230,29 @@ impl Scenario for Caller {
                 "new backends register, and the old ones deregister".to_owned(),
             );
             self.replace_backends().await?;
-            run.end_fault("the old backends stop");
+            run.end_fault_with("the old backends stop");
             return Ok(());
         }
         lock(&self.state).trouble = Trouble::Aiming(step.fault);
-        sleep(OUTAGE).await;
+        if step.fault == Kind::HangBackend {
+            sleep(HANG).await;
+        } else {
+            let last = lock(&self.state).answered + FAILING_REQUESTS;
+            let is_over = || {
+                let state = lock(&self.state);
+                state.answered >= last || state.wasted.len() > CALLS_MAX
+            };
+            run.until(ANSWER_LIMIT * FAILING_REQUESTS as u32, is_over).await;
+        }
         let mut state = lock(&self.state);
         let wasted = std::mem::take(&mut state.wasted);
         let Trouble::Broken(_, number) = std::mem::take(&mut state.trouble) else { return Ok(()) };
-        run.end_fault(format!("backend {number} works again"));
+        run.end_fault_with(format!("backend {number} works again"));
         if wasted.len() <= CALLS_MAX {
             return Ok(());
         }
         let text = format!(
-            "the broken backend {number} got {} calls in {OUTAGE:?}; at most {CALLS_MAX} are allowed",
-            wasted.len()
+            "the broken backend {number} got more than {CALLS_MAX} calls within {FAILING_REQUESTS} requests"
         );
         Err(Violation {
             text,
@@ -247,9 +261,5 @@ impl Scenario for Caller {
             ..Violation::default()
         }
         .into())
-    }
-
-    async fn check(&self) -> Result<(), Stop> {
-        Ok(())
     }
 }

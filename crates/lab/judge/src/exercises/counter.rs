@@ -50,7 +50,7 @@ impl Scenario for Counter {
             return Ok(());
         }
         let why = format!("no copy wrote the key {KEY:?} within {limit:?} (--start-timeout)");
-        Err(Stop::Inconclusive(why, Some(Actor::Copy(1))))
+        Err(Stop::because_of(Actor::Copy(1), why))
     }
 
     async fn work(&self) -> Result<(), Stop> {

@@ -10,7 +10,7 @@ use std::{
 use crate::{
     call::{Actor, CallId, Outcome},
     copies::Copies,
-    history::Line,
+    history::{Line, Pipe},
     run::{Run, Stop, Violation},
 };
 use quorate_types::lock;
@@ -109,7 +109,7 @@ impl Customer {
         let why = format!(
             "copy {copy} did not answer the line \"{number} {text}\" within {limit:?} (--start-timeout)"
         );
-        Err(Stop::Inconclusive(why, Some(Actor::Copy(copy))))
+        Err(Stop::because_of(Actor::Copy(copy), why))
     }
 
     /// The request, once it is answered or `limit` has passed.
@@ -133,7 +133,7 @@ impl Customer {
         let mut history = self.run.history();
         let lines = history.output[state.lines_read..].to_vec();
         state.lines_read += lines.len();
-        for printed in lines.into_iter().filter(|printed| printed.is_stdout) {
+        for printed in lines.into_iter().filter(|printed| printed.pipe == Pipe::Output) {
             let Some((number, words)) = printed.line.text.split_once(' ') else { continue };
             let request = state.requests.iter_mut().rfind(|request| {
                 request.answer.is_none()
@@ -143,7 +143,7 @@ impl Customer {
             let Some(request) = request else { continue };
             request.answer = Some(Line { time: printed.line.time, text: words.trim().to_owned() });
             history.calls[request.call].text += &format!(": {words}");
-            history.end(printed.line.time, request.call, Outcome::Ok);
+            history.answer(printed.line.time, request.call, Outcome::Ok);
         }
     }
 }

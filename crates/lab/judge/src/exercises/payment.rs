@@ -22,7 +22,7 @@ pub(super) const FAULTS: &[Kind] = &[
     Kind::KillLeader,
     Kind::Cut,
     Kind::KillWriter,
-    Kind::DropAnswers,
+    Kind::OrphanWrite,
     Kind::KillWriter,
 ];
 

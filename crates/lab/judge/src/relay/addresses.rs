@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_header_refusal_or_registry_reveals_a_node() {
+    fn headers_refusals_and_the_registry_name_the_relay_in_place_of_a_node() {
         let addresses = Addresses([("node:1".to_owned(), "relay:1".to_owned())].into());
 
         let mut status =

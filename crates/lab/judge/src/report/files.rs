@@ -86,7 +86,7 @@ fn fault_entry(fault: &Fault) -> Entry<'_> {
         copies: &fault.copies,
         text: &fault.start.text,
         start_ms: millis(fault.start.time),
-        end_ms: fault.end.as_ref().map(|end| millis(end.time)),
+        end_ms: fault.end.map(millis),
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) fn events(
         );
     }
     for (id, fault) in (1..).zip(&history.faults) {
-        let until = millis(fault.end.as_ref().map_or(end, |end| end.time));
+        let until = millis(fault.end.unwrap_or(end));
         let text = fault.start.text.clone();
         let shown = timeline::Fault {
             id,

@@ -1,4 +1,4 @@
-//! Tells why a run has failed: the fault, the calls around it, and the write that did the harm.
+//! Explains why a run has failed: the fault, the calls around it, and the write that did the harm.
 //!
 //! It states only what the history shows. If no verdict names the harm, it names a suspect, and calls it so.
 
@@ -13,6 +13,9 @@ use crate::{
 /// The most faults in a story that has no harm.
 const FAULTS_MAX: usize = 5;
 
+/// A fault that has ended so shortly before a violation may have caused it.
+const RECENT: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 pub(super) struct Story {
     pub(super) lines: Vec<Line>,
@@ -20,7 +23,7 @@ pub(super) struct Story {
     pub(super) calls: Vec<CallId>,
 }
 
-pub(super) fn tell(history: &History, violation: &Violation) -> Story {
+pub(super) fn compose(history: &History, violation: &Violation) -> Story {
     let mut harm = violation.harm;
     let mut marker = "the harm";
     let mut calls = BTreeSet::from_iter(violation.evidence.iter().copied());
@@ -39,20 +42,24 @@ pub(super) fn tell(history: &History, violation: &Violation) -> Story {
     let end = times.chain(violation.lines.iter().map(|line| line.time)).max();
     let faults = match end {
         Some(end) => causes(history, &calls, end),
-        None => history.faults.iter().rev().take(FAULTS_MAX).collect(),
+        None => {
+            history.faults.iter().rev().filter(|fault| fault.has_hit).take(FAULTS_MAX).collect()
+        }
     };
+    let has_moment = end.is_some();
     let end = end.unwrap_or(Duration::MAX);
     let mut lines = violation.lines.clone();
     let premises: Vec<_> =
         calls.iter().flat_map(|id| premises(history, &history.calls[*id])).collect();
     calls.extend(premises);
     for fault in faults {
-        let sentences = [Some(&fault.start), fault.end.as_ref()].into_iter().flatten();
-        let sentences = sentences.filter(|line| !line.text.is_empty() && line.time <= end);
+        let ending = fault.end.zip(fault.ending.clone()).map(|(time, text)| Line { time, text });
+        let sentences =
+            [fault.start.clone()].into_iter().chain(ending).filter(|line| line.time <= end);
         lines.extend(
             sentences.map(|line| Line { time: line.time, text: format!("FAULT: {}", line.text) }),
         );
-        if harm.is_some() {
+        if has_moment {
             // A renewal that a fault has caught explains nothing.
             calls.extend(
                 fault.calls.iter().filter(|id| {
@@ -73,17 +80,18 @@ pub(super) fn tell(history: &History, violation: &Violation) -> Story {
     Story { lines, calls: harm.into_iter().chain(others).collect() }
 }
 
-/// The last fault that has touched one of these calls. Otherwise the last before `end`, and any that passed into it.
+/// The last fault that has touched one of these calls. Otherwise the last hit before `end`, and the one before if that is recent.
 fn causes<'a>(history: &'a History, calls: &BTreeSet<CallId>, end: Duration) -> Vec<&'a Fault> {
-    let mut earlier = history.faults.iter().rev().filter(|fault| fault.start.time <= end);
+    let mut hits =
+        history.faults.iter().rev().filter(|fault| fault.has_hit && fault.start.time <= end);
     if let Some(fault) =
-        earlier.clone().find(|fault| fault.calls.iter().any(|call| calls.contains(call)))
+        hits.clone().find(|fault| fault.calls.iter().any(|call| calls.contains(call)))
     {
         return vec![fault];
     }
-    let Some(last) = earlier.next() else { return Vec::new() };
-    let first_phase = earlier.next().filter(|fault| fault.kind == last.kind);
-    [last].into_iter().chain(first_phase).collect()
+    let last = hits.next();
+    let recent = hits.next().filter(|fault| fault.end.is_some_and(|time| time + RECENT > end));
+    last.into_iter().chain(recent).collect()
 }
 
 /// What a copy knew when it wrote: its last read, and its last grant or delivery, since its previous write.
@@ -127,32 +135,20 @@ fn suspects(history: &History, fault: &Fault) -> Option<(CallId, CallId)> {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
-    use crate::{call::Actor, plan::Kind};
-    use quorate_proto::{Unary, kv::v1 as kv, lock::v1 as lock};
-
-    /// Adds a successful call, one second after the last.
-    fn call<R: Unary>(
-        history: &mut History,
-        copy: u64,
-        request: R,
-        response: R::Response,
-    ) -> CallId {
-        let now = Duration::from_secs(history.calls.len() as u64);
-        let id = history.begin(now, Actor::Copy(copy), R::METHOD.path);
-        history.request(id, request.encode_to_vec().into());
-        history.response(now, id, response.encode_to_vec().into());
-        id
-    }
+    use crate::plan::Kind;
+    use quorate_proto::{kv::v1 as kv, lock::v1 as lock};
 
     fn acquire_and_read(history: &mut History, copy: u64, fencing_token: u64) {
         let request = lock::AcquireRequest { name: "n".into(), ..Default::default() };
-        call(history, copy, request, lock::AcquireResponse { fencing_token, ..Default::default() });
+        history.example_call(
+            copy,
+            request,
+            lock::AcquireResponse { fencing_token, ..Default::default() },
+        );
         let kvs = vec![kv::KeyValue { value: "4".into(), ..Default::default() }];
         let request = kv::RangeRequest { key: "k".into(), ..Default::default() };
-        call(history, copy, request, kv::RangeResponse { kvs, ..Default::default() });
+        history.example_call(copy, request, kv::RangeResponse { kvs, ..Default::default() });
     }
 
     /// Copy 1 is paused before its write, which then goes to `key`.
@@ -160,26 +156,23 @@ mod tests {
         let put = |history: &mut History, copy, key: &'static str| {
             let request =
                 kv::PutRequest { key: key.into(), value: "5".into(), ..Default::default() };
-            call(history, copy, request, kv::PutResponse { revision: copy, ..Default::default() })
+            history.example_call(
+                copy,
+                request,
+                kv::PutResponse { revision: copy, ..Default::default() },
+            )
         };
         let mut history = History::default();
         acquire_and_read(&mut history, 1, 7);
+        history.example_fault(Kind::HoldWrite, vec![4, 5]);
         acquire_and_read(&mut history, 2, 8);
-        let calls = vec![put(&mut history, 2, "k"), put(&mut history, 1, key)];
-        let start = Line { time: Duration::from_millis(1_500), text: "copy 1 is paused".into() };
-        history.faults.push(Fault {
-            kind: Kind::HoldWrite,
-            copies: vec![1],
-            start,
-            end: None,
-            calls,
-            has_hit: true,
-        });
+        put(&mut history, 2, "k");
+        put(&mut history, 1, key);
         history
     }
 
     fn texts(history: &History, violation: &Violation) -> Vec<String> {
-        tell(history, violation).lines.into_iter().map(|line| line.text).collect()
+        compose(history, violation).lines.into_iter().map(|line| line.text).collect()
     }
 
     #[test]
@@ -188,7 +181,7 @@ mod tests {
         let expected = [
             r#"copy 1 gets the lock "n" with token 7"#,
             r#"copy 1 reads "k": 4"#,
-            "FAULT: copy 1 is paused",
+            "FAULT: copy 1 meets hold-write",
             r#"copy 2 gets the lock "n" with token 8"#,
             r#"copy 2 reads "k": 4"#,
             r#"copy 2 writes "k" = 5"#,
@@ -199,8 +192,11 @@ mod tests {
 
     #[test]
     fn without_a_named_harm_only_conflicting_writes_are_suspects() {
-        let told = texts(&late_write("k"), &Violation::default());
-        assert_eq!(told.last().unwrap(), r#"copy 1 writes "k" = 5   <-- a suspect"#);
-        assert_eq!(texts(&late_write("other"), &Violation::default()), ["FAULT: copy 1 is paused"]);
+        let lines = texts(&late_write("k"), &Violation::default());
+        assert_eq!(lines.last().unwrap(), r#"copy 1 writes "k" = 5   <-- a suspect"#);
+        assert_eq!(
+            texts(&late_write("other"), &Violation::default()),
+            ["FAULT: copy 1 meets hold-write"]
+        );
     }
 }

@@ -64,11 +64,11 @@ impl Report {
     ) -> (Self, Recording) {
         let (verdict, summary, story, output_of) = match stop {
             None => (Verdict::Passed, counts(&history), Story::default(), None),
-            Some(Stop::Inconclusive(why, actor)) => {
-                (Verdict::Inconclusive, why, Story::default(), actor)
+            Some(Stop::Inconclusive { why, output_of }) => {
+                (Verdict::Inconclusive, why, Story::default(), output_of)
             }
             Some(Stop::Failed(violation)) => {
-                let story = story::tell(&history, &violation);
+                let story = story::compose(&history, &violation);
                 (Verdict::Failed, violation.text, story, violation.output_of)
             }
         };

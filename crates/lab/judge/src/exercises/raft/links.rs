@@ -79,8 +79,10 @@ impl Links {
     ) -> Answer {
         let gate = &self.gates[&(from, to)];
         let message = request.get_ref().clone();
-        let vote = RequestVote::decode(message.clone()).ok().filter(|_| path == REQUEST_VOTE);
-        let append = AppendEntries::decode(message).ok().filter(|_| path == APPEND_ENTRIES);
+        let vote =
+            if path == REQUEST_VOTE { RequestVote::decode(message.clone()).ok() } else { None };
+        let append =
+            if path == APPEND_ENTRIES { AppendEntries::decode(message).ok() } else { None };
         if let Some(vote) = vote {
             self.show(from, to, "vote", vote.term, "candidate", gate.is_cut());
             self.vote(from, RequestVote { candidate_id: from, ..vote });
@@ -93,7 +95,9 @@ impl Links {
         }
         let response = gate.pass(self.connections[&to].unary(&path, request), || {}).await?;
         let reply = Reply::decode(response.get_ref().clone()).unwrap_or_default();
-        if let Some(vote) = vote.filter(|_| reply.agrees) {
+        if let Some(vote) = vote
+            && reply.agrees
+        {
             self.show(to, from, "vote_answer", vote.term, "follower", false);
             self.vote(to, RequestVote { candidate_id: from, ..vote });
         }

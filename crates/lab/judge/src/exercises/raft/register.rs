@@ -173,9 +173,8 @@ impl Register {
         match report.verdict {
             Verdict::Legal => return Ok(()),
             Verdict::Unknown => {
-                return Err(Stop::Inconclusive(
-                    "the checker cannot decide whether the history is linearizable".to_owned(),
-                    None,
+                return Err(Stop::inconclusive(
+                    "the checker cannot decide whether the history is linearizable",
                 ));
             }
             Verdict::Illegal => {}

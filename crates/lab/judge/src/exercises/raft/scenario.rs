@@ -50,11 +50,13 @@ pub enum Stage {
 
 impl Stage {
     pub(crate) const fn faults(self) -> &'static [Kind] {
-        use Kind::{Cut, IsolateLeader, KillAll, KillLeader, KillVoter, StaleCandidate};
+        use Kind::{
+            Cut, IsolateLeader, KillAll, KillLeader, KillVoter, SecondVote, StaleCandidate,
+        };
         match self {
-            Self::Election => &[IsolateLeader, Cut, IsolateLeader, IsolateLeader],
+            Self::Election => &[IsolateLeader, Cut, SecondVote, IsolateLeader],
             Self::Replication => {
-                &[IsolateLeader, StaleCandidate, Cut, IsolateLeader, StaleCandidate]
+                &[IsolateLeader, StaleCandidate, SecondVote, Cut, IsolateLeader, StaleCandidate]
             }
             Self::Persistence => &[
                 IsolateLeader,
@@ -129,7 +131,7 @@ impl Raft {
 
     fn heal(&self) {
         self.links.cut(|_, _| false);
-        self.run.end_fault("all links work again");
+        self.run.end_fault_with("all links work again");
     }
 
     /// Cuts a copy off until the others have made progress. Its clients keep calling it (§8).
@@ -162,7 +164,7 @@ impl Raft {
             .until(CAMPAIGN, || lock(&self.links.rules).campaigns_since(copy, since) >= 3)
             .await;
         self.links.cut(|from, _| from != copy);
-        self.run.end_fault("");
+        self.run.end_fault();
         self.run.begin_fault(
             Kind::StaleCandidate,
             &[copy],
@@ -173,13 +175,13 @@ impl Raft {
         Ok(())
     }
 
-    /// Restarts a copy just after its vote, and asks it for a second one in that term (Figure 2, `votedFor`).
+    /// Asks a copy that has just voted for a second vote in that term (Figure 2, `votedFor`). `kill-voter` restarts it first.
     ///
     /// The request is the laboratory's own, in the name of the third copy. A correct copy refuses it and changes nothing.
-    async fn kill_voter(&self, leader: u64) -> Result<(), Stop> {
+    async fn second_vote(&self, kind: Kind, leader: u64) -> Result<(), Stop> {
         let since = self.run.now();
         self.run.begin_fault(
-            Kind::KillVoter,
+            kind,
             &[leader],
             format!("copy {leader}, the leader, is cut off from the other copies"),
         );
@@ -188,20 +190,23 @@ impl Raft {
         let Some(Vote { voter, request, .. }) = self.run.wait(PROGRESS_LIMIT, vote).await else {
             return Err(self.stalled("no vote"));
         };
-        self.run.end_fault("");
+        self.run.end_fault();
         let rival = self
             .copies
             .numbers()
             .find(|copy| ![voter, request.candidate_id].contains(copy))
             .expect("there are three copies");
+        let restart = if kind == Kind::KillVoter { "killed, restarted, and " } else { "" };
         let text = format!(
-            "copy {voter} is killed; after its restart, it is asked to vote for copy {rival} in term {}",
+            "copy {voter} is {restart}asked to vote for copy {rival} in term {}",
             request.term
         );
-        self.run.begin_fault(Kind::KillVoter, &[voter], text);
+        self.run.begin_fault(kind, &[voter], text);
         self.isolate(voter);
-        self.copies.kill(voter);
-        sleep(EXIT).await;
+        if kind == Kind::KillVoter {
+            self.copies.kill(voter);
+            sleep(EXIT).await;
+        }
 
         let request = RequestVote { candidate_id: rival, ..request };
         let ask = async {
@@ -216,7 +221,7 @@ impl Raft {
             }
         };
         let Ok(reply) = timeout(self.copies.start_limit, ask).await else {
-            let text = format!("copy {voter} does not answer RequestVote after its restart");
+            let text = format!("copy {voter} no longer answers RequestVote");
             return Err(Violation {
                 text,
                 output_of: Some(Actor::Copy(voter)),
@@ -237,7 +242,7 @@ impl Raft {
             self.copies.kill(*copy);
         }
         sleep(EXIT).await;
-        self.run.end_fault("");
+        self.run.end_fault();
     }
 }
 
@@ -282,19 +287,16 @@ impl Scenario for Raft {
             Kind::IsolateLeader => self.cut_off(step.fault, leader, "the leader").await?,
             Kind::Cut => self.cut_off(step.fault, follower, "a follower").await?,
             Kind::StaleCandidate => self.stale_candidate(follower).await?,
-            Kind::KillVoter => self.kill_voter(leader).await?,
+            Kind::SecondVote | Kind::KillVoter => self.second_vote(step.fault, leader).await?,
             Kind::KillLeader => {
                 self.kill(step.fault, &[leader], format!("copy {leader}, the leader, is killed"))
-                    .await
+                    .await;
             }
-            _ => {
-                self.kill(
-                    step.fault,
-                    &Vec::from_iter(self.copies.numbers()),
-                    "all copies are killed".to_owned(),
-                )
-                .await
+            Kind::KillAll => {
+                let all = Vec::from_iter(self.copies.numbers());
+                self.kill(step.fault, &all, "all copies are killed".to_owned()).await;
             }
+            other => unreachable!("this exercise has no fault {other}"),
         }
         // A wrong answer explains more than the standstill that may follow it.
         self.check().await?;
