@@ -23,7 +23,7 @@ use tonic::{Status, body::Body};
 use crate::{
     protocol::{Protocol, too_large},
     responses::Pacing,
-    shape::{PREFIX_BYTES, Scanner},
+    shape::{PREFIX_BYTES, Scanner, scan_message},
 };
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
@@ -87,6 +87,26 @@ impl Buffers {
         });
         (request, held)
     }
+
+    /// Checks and counts a whole request of the RPC at `path`. A large one waits for memory. Keep the result as long
+    /// as the handler may keep the request.
+    pub(crate) async fn count_message(
+        &self,
+        path: &str,
+        message: &[u8],
+    ) -> Result<RequestPermits, Refusal> {
+        let bytes_max = self.memory.message_bytes_max();
+        if message.len() > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        let size = PREFIX_BYTES + message.len();
+        let mut permits = RequestPermits::default();
+        if size > Memory::UNCOUNTED_MAX {
+            permits.reserved = Box::pin(self.memory.reserve_request(size, size)).await?;
+        }
+        permits.count(&self.memory, size, scan_message(self.protocol.protos, path, message)?)?;
+        Ok(permits)
+    }
 }
 
 /// Waits for memory for a stream's next message. A stream is delayed for some seconds, while a unary
@@ -112,11 +132,28 @@ impl MemoryWait {
 pub(crate) struct RequestMemory(Arc<Mutex<RequestPermits>>);
 
 #[derive(Debug, Default)]
-struct RequestPermits {
+pub(crate) struct RequestPermits {
     /// The whole message of a read or a change.
     reserved: Option<Permit>,
     /// What is not reserved: a message as it arrives, and the elements of a decoded transaction.
     counted: Option<Permit>,
+}
+
+impl RequestPermits {
+    /// Counts what is not reserved of a message of `bytes`, whose decoded elements take `element_bytes`.
+    fn count(
+        &mut self,
+        memory: &Memory,
+        bytes: usize,
+        element_bytes: usize,
+    ) -> Result<(), Refusal> {
+        let bytes = bytes.saturating_sub(self.reserved.as_ref().map_or(0, Permit::amount));
+        match element_bytes {
+            0 if bytes <= Memory::UNCOUNTED_MAX => Ok(()),
+            0 => memory.hold_request(&mut self.counted, bytes),
+            _ => memory.hold_decoded(&mut self.counted, bytes + element_bytes),
+        }
+    }
 }
 
 /// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
@@ -210,15 +247,11 @@ impl Incoming {
         let bytes_max = self.memory.message_bytes_max();
         let finished = self.scanner.read(&data, bytes_max)?;
         let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
-        let mut held = lock(&self.held.0);
-        let reserved = held.reserved.as_ref().map_or(0, Permit::amount);
-        let bytes = finished.max(incomplete).saturating_sub(reserved);
-        match self.scanner.element_bytes() {
-            0 if bytes <= Memory::UNCOUNTED_MAX => {}
-            0 => self.memory.hold_request(&mut held.counted, bytes)?,
-            elements => self.memory.hold_decoded(&mut held.counted, bytes + elements)?,
-        }
-        drop(held);
+        lock(&self.held.0).count(
+            &self.memory,
+            finished.max(incomplete),
+            self.scanner.element_bytes(),
+        )?;
         if incomplete == 0 && self.partial.is_empty() {
             return Ok(Some(data).filter(|data| !data.is_empty()));
         }

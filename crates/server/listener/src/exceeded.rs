@@ -55,6 +55,10 @@ pub fn limit_name(refusal: &Refusal) -> Option<&str> {
     })
 }
 
+const fn may_exceed(code: Code) -> bool {
+    matches!(code, Code::InvalidArgument | Code::DeadlineExceeded)
+}
+
 /// Writes the log lines.
 #[derive(Debug)]
 pub(crate) struct ExceededLog {
@@ -74,8 +78,17 @@ impl ExceededLog {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         if let Some(limit) = text(LIMIT_KEY) {
             self.write(method, limit, text(MESSAGE_KEY));
-        } else if matches!(code, Code::InvalidArgument | Code::DeadlineExceeded)
-            && let Some(refusal) = Status::from_header_map(headers).as_ref().and_then(to_refusal)
+        } else if may_exceed(code)
+            && let Some(status) = Status::from_header_map(headers)
+        {
+            self.log_status_if_exceeded(method, &status);
+        }
+    }
+
+    /// The same for a status of the native protocol.
+    pub(crate) fn log_status_if_exceeded(&self, method: &str, status: &Status) {
+        if may_exceed(status.code())
+            && let Some(refusal) = to_refusal(status)
             && let Some(limit) = limit_name(&refusal)
         {
             self.write(method, limit, Some(&refusal.message));

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use quorate_proto::LEADER_KEY;
 
-const LEADER: HeaderName = HeaderName::from_static(LEADER_KEY);
+pub(crate) const LEADER: HeaderName = HeaderName::from_static(LEADER_KEY);
 
 /// The leader's client address, if known to this node. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,10 @@ impl LeaderHint {
     /// Changes the address; `None` if no leader is known.
     pub fn set(&self, address: Option<String>) {
         self.0.store(address.and_then(|address| address.try_into().ok()).map(Arc::new));
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<HeaderValue>> {
+        self.0.load_full()
     }
 
     /// Adds the hint to the headers of a response, if a leader is known.

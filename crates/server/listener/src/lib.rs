@@ -32,6 +32,8 @@ pub use pieces::{Encoding, Pieces, Sizes};
 pub use protocol::{Protocol, broken, too_large, wrong_port};
 pub use requests::{
     Reporters, Requests,
+    head::{CallHead, CallOptions},
+    message::{Annotations, Encoded, MessageMethod, Reply, ServeMessage},
     plain::{Serve, http_code},
 };
 pub use responses::{Pacing, Responses, StreamPart, streamed, streamed_parts};

@@ -1,5 +1,5 @@
-//! The pipeline of every call: the request layer admits it and authenticates its caller, and it is
-//! measured.
+//! The calls of a listener. Each passes `entry`, which has it admitted and authenticated, and is measured until its end.
+//! This file serves gRPC, `plain` serves plain HTTP, and `message` the calls of a batch.
 //!
 //! Every native response names the leader and the cluster. A response that is still being sent when the node drains
 //! ends with a status that makes the client continue at another node.
@@ -19,6 +19,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
 
+use self::head::{CallHead, CallOptions};
 use crate::{
     buffers::{Buffers, Outgoing, RequestMemory},
     exceeded::ExceededLog,
@@ -31,13 +32,12 @@ use crate::{
     spans::Spans,
 };
 use quorate_api::{
-    Activity, Admission, Api, Arrival, Call, Class, Kind, Operation, Principal, Refusal, Rejection,
+    Activity, Admission, Api, Class, Kind, Operation, Principal, Refusal, Rejection,
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
-use quorate_net::Caller;
+use quorate_net::{Caller, Permit};
 use quorate_proto::{
-    CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, VIEW_WAIT_KEY,
-    batch::v1::ExchangeRequest, cluster::v1::ObservedRequest,
+    CLUSTER_ID_KEY, TraceParent, batch::v1::ExchangeRequest, cluster::v1::ObservedRequest,
 };
 use quorate_resilience::{
     BoxFuture,
@@ -49,7 +49,6 @@ use quorate_types::Duration;
 const GRPC_STATUS: &str = "grpc-status";
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static(CLUSTER_ID_KEY);
-const VIEW_WAIT: HeaderName = HeaderName::from_static(VIEW_WAIT_KEY);
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]
@@ -146,16 +145,6 @@ impl Requests {
     /// Answers a call. Call it where hyper calls the service: the deadline counts from here. A
     /// [`Principal`] in the request's extensions stands for a caller without a credential.
     pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> ResponseFuture {
-        self.call_within(timeout_in(request.headers()), connection, request)
-    }
-
-    /// As [`Requests::call`], with a timeout in place of that in the headers.
-    pub fn call_within(
-        self: &Arc<Self>,
-        timeout: Option<Duration>,
-        connection: Caller,
-        request: Request<Body>,
-    ) -> ResponseFuture {
         let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
             return Box::pin(ready(Ok(protocol.unimplemented(request.uri().path()).into_http())));
@@ -171,42 +160,40 @@ impl Requests {
             Some(guest) if principal == Principal::Anonymous => guest.clone(),
             _ => principal,
         };
-        let arrival = Arrival { operation, principal, connection: Some(connection), timeout };
-        let (admitted, mut ticket) = match self.admission.admit(arrival) {
-            Ok(admitted) => admitted,
+        let timeout = timeout_in(request.headers());
+        let options = CallOptions::of(request.headers());
+        let (mut open, entered) =
+            self.enter(measured, CallHead { principal, connection, timeout, options });
+        let entered = match entered {
+            Ok(entered) => entered,
             Err(rejection) => {
                 let response = self.reject(rejection);
-                OpenRequest::new(&self.reporters, measured, &request, None)
-                    .record_status(response.headers());
+                open.record_status(response.headers());
                 return Box::pin(ready(Ok(response)));
             }
         };
-        let parent =
-            request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
-        let mut open = OpenRequest::new(&self.reporters, measured, &request, parent);
-        let buffers = Buffers::of(protocol, &admitted, &ticket);
+        let buffers = Buffers::of(protocol, &entered.admitted, &entered.ticket);
         let (mut request, held) = buffers.count_request(request);
         // No task of the request layer holds the permit of such a stream, so the response does.
-        let permit = if operation.kind.is_exempt() { ticket.permit() } else { None };
+        let permit = if operation.kind.is_exempt() { entered.ticket.permit() } else { None };
         let this = Arc::clone(self);
         Box::pin(async move {
             let serve = async {
-                let mut call = match &this.api {
-                    Some(api) => api.authenticate(admitted).await.map_err(protocol.status)?,
-                    None => admitted.authenticate_public().expect("a test's rows are public"),
-                };
+                let (call, mut ticket) =
+                    entered.authenticate(this.api.as_deref()).await.map_err(protocol.status)?;
                 if matches!(operation.kind, Kind::Read | Kind::Change) {
                     let received = ticket.receive(&call, request.body_mut().receive());
                     received.await.map_err(protocol.status)??;
                 }
-                Self::read_options(request.headers(), &mut call);
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
                 let Ok(mut response) = run.await.map_err(protocol.status)?;
                 responses::restore(&mut response);
-                if operation.name.starts_with("/quorate.") {
-                    this.name_cluster(response.headers_mut());
+                if operation.name.starts_with("/quorate.")
+                    && let Some(id) = this.cluster_id()
+                {
+                    response.headers_mut().insert(CLUSTER_ID, id.clone());
                 }
                 Ok(response)
             };
@@ -217,40 +204,45 @@ impl Requests {
                 this.leader.annotate(response.headers_mut());
             }
             // A stream keeps parts of its request, such as a name.
-            let _held = (operation.kind == Kind::Stream).then_some(held);
+            let held = (operation.kind == Kind::Stream).then_some(held);
             open.record_status(response.headers());
-            let end = Box::pin(this.admission.drain().ends(operation));
             let buffers = buffers.paced(response.extensions().get());
-            Ok(response.map(|body| {
-                let body = Outgoing::of(buffers, body, permit);
-                Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })
-            }))
+            Ok(response.map(|body| this.outgoing(open, buffers, body, permit, held)))
         })
     }
 
-    /// Sets the options of a call that arrive as headers.
-    fn read_options(headers: &HeaderMap, call: &mut Call) {
-        if let Some(origins) = headers.get(CLUSTER_ID) {
-            call.set_origins(origins.as_bytes());
-        }
-        call.is_base = headers.contains_key(quorate_proto::BASE_KEY);
-        let wait = headers.get(VIEW_WAIT);
-        let wait_ms = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok());
-        call.view_wait = wait_ms.map(core::time::Duration::from_millis);
+    /// The body of a response as it is sent: it is counted, ends at a drain, and closes `open`.
+    fn outgoing(
+        &self,
+        open: OpenRequest,
+        buffers: Buffers,
+        body: Body,
+        permit: Option<Arc<Permit>>,
+        held: Option<RequestMemory>,
+    ) -> Body {
+        let end = Box::pin(self.admission.drain().ends(open.measured.method));
+        let body = Outgoing::of(buffers, body, permit);
+        Body::new(DrainingBody {
+            protocol: self.protocol,
+            body,
+            end,
+            is_finished: false,
+            open,
+            _held: held,
+        })
     }
 
-    /// Adds the cluster's id, by which a client notices a restore.
-    fn name_cluster(&self, headers: &mut HeaderMap) {
-        let known = self.cluster_id.get().or_else(|| {
+    /// The cluster's id, by which a client notices a restore.
+    fn cluster_id(&self) -> Option<&HeaderValue> {
+        self.cluster_id.get().or_else(|| {
             let id = self.api.as_ref()?.cluster_id()?.to_string().try_into().ok()?;
             Some(self.cluster_id.get_or_init(|| id))
-        });
-        if let Some(id) = known {
-            headers.insert(CLUSTER_ID, id.clone());
-        }
+        })
     }
 
-    fn principal(&self, headers: &HeaderMap, connection: &Caller) -> Principal {
+    /// The credential of a call with these headers.
+    #[must_use]
+    pub fn principal(&self, headers: &HeaderMap, connection: &Caller) -> Principal {
         let credential = (self.protocol.credential)(headers).map(HeaderValue::as_bytes);
         let api = if self.protocol.has_passwords { self.api.as_ref() } else { None };
         let login = api.and_then(|api| api.login_principal(credential?, connection));
@@ -267,8 +259,9 @@ impl Requests {
     pub fn refuse(&self, request: &Request<Body>, refusal: Refusal) -> ResponseFuture {
         let response = self.reject(Rejection::Refused(refusal));
         if let Some(measured) = self.methods.get(request.uri().path()).cloned() {
-            OpenRequest::new(&self.reporters, measured, request, None)
-                .record_status(response.headers());
+            let mut options = CallOptions::of(request.headers());
+            options.parent = None;
+            OpenRequest::new(&self.reporters, measured, &options).record_status(response.headers());
         }
         Box::pin(ready(Ok(response)))
     }
@@ -318,12 +311,7 @@ struct OpenRequest {
 }
 
 impl OpenRequest {
-    fn new(
-        reporters: &Arc<Reporters>,
-        measured: MeasuredMethod,
-        request: &Request<Body>,
-        parent: Option<TraceParent>,
-    ) -> Self {
+    fn new(reporters: &Arc<Reporters>, measured: MeasuredMethod, options: &CallOptions) -> Self {
         if let Some(metrics) = &measured.metrics {
             metrics.opened();
         }
@@ -333,9 +321,8 @@ impl OpenRequest {
             started: Instant::now(),
             code: Code::Cancelled,
             trace: Trace::default(),
-            parent,
-            may_sample: reporters.activity.is_observed()
-                && !request.headers().contains_key(UNSAMPLED_KEY),
+            parent: options.parent,
+            may_sample: reporters.activity.is_observed() && !options.is_unsampled,
         }
     }
 
@@ -372,6 +359,16 @@ impl OpenRequest {
                 }
             })
         });
+    }
+
+    fn close(mut self, code: Code) {
+        self.code = code;
+        drop(self);
+    }
+
+    fn record_failure(&mut self, status: &Status) {
+        self.code = status.code();
+        self.reporters.exceeded.log_status_if_exceeded(self.measured.method.name, status);
     }
 
     /// Reads the outcome from headers or trailers, if they have it.
@@ -461,6 +458,9 @@ impl fmt::Debug for DrainingBody {
     }
 }
 
+mod entry;
+pub(crate) mod head;
+pub(crate) mod message;
 pub(crate) mod plain;
 #[cfg(test)]
 mod tests;

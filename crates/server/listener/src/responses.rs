@@ -12,7 +12,7 @@ use std::{
 
 use bytes::{BufMut as _, Bytes};
 use futures_util::{Stream, StreamExt as _, stream};
-use http::HeaderMap;
+use http::{Extensions, HeaderMap};
 use http_body::{Body as HttpBody, Frame};
 use prost::Message;
 use tonic::{Response, Status, body::Body};
@@ -70,11 +70,18 @@ pub enum Pacing {
 pub(crate) fn in_parts<R: Default>(
     parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Response<R> {
-    let body = Body::new(Parts(Some(Box::pin(parts))));
+    let body = body_of_parts(parts);
     let mut response = Response::new(R::default());
     response.extensions_mut().insert(Replacement(Arc::new(Mutex::new(body))));
     response.extensions_mut().insert(Pacing::InParts);
     response
+}
+
+/// The body with the parts of one message, of which the first has the prefix.
+pub(crate) fn body_of_parts(
+    parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+) -> Body {
+    Body::new(Parts(Some(Box::pin(parts))))
 }
 
 /// The parts of a message; `None` after they have ended.
@@ -106,10 +113,15 @@ fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
 
 /// Gives a response from [`streamed`] or [`in_parts`] its body. Others stay as they are.
 pub(crate) fn restore(response: &mut http::Response<Body>) {
-    if let Some(Replacement(body)) = response.extensions_mut().remove() {
-        let mut body = lock(&body);
-        *response.body_mut() = std::mem::take(&mut body);
+    if let Some(body) = take_body(response.extensions_mut()) {
+        *response.body_mut() = body;
     }
+}
+
+/// The body of a response from [`streamed`] or [`in_parts`] that has these extensions.
+pub(crate) fn take_body(extensions: &mut Extensions) -> Option<Body> {
+    let Replacement(body) = extensions.remove()?;
+    Some(std::mem::take(&mut lock(&body)))
 }
 
 struct Encoded<S> {

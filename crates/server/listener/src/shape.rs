@@ -75,7 +75,7 @@ impl Scanner {
 
     /// The memory that the elements of a wide transaction will take, in bytes; 0 for other requests.
     pub(crate) const fn element_bytes(&self) -> usize {
-        if self.nested_elements > ELEMENTS_MAX { self.nested_elements * ELEMENT_BYTES } else { 0 }
+        element_bytes(self.nested_elements)
     }
 
     /// How many bytes of the incomplete message were read. `None` if it announces more than `bytes_max`.
@@ -109,7 +109,7 @@ impl Scanner {
                 break;
             }
             // tonic refuses a compressed message without decoding it.
-            if begins && self.needs_scan(length) && self.prefix[0] == 0 {
+            if begins && needs_scan(self.uri.path(), length) && self.prefix[0] == 0 {
                 self.walk =
                     Some(MessageWalk::new(self.protos.schema(), self.uri.path(), length).into());
             }
@@ -129,10 +129,31 @@ impl Scanner {
         }
         Ok(largest)
     }
+}
 
-    fn needs_scan(&self, length: usize) -> bool {
-        length > UNSCANNED_BYTES_MAX || (length >= 2 * DEPTH_MAX && is_recursive(self.uri.path()))
+/// Scans a whole message without a prefix. Returns what [`Scanner::element_bytes`] would.
+///
+/// # Errors
+/// The refusal of a message that must not be decoded.
+pub(crate) fn scan_message(
+    protos: &'static Protos,
+    path: &str,
+    message: &[u8],
+) -> Result<usize, Refusal> {
+    if !needs_scan(path, message.len()) {
+        return Ok(0);
     }
+    let mut walk = MessageWalk::new(protos.schema(), path, message.len());
+    walk.read(message)?;
+    Ok(element_bytes(walk.nested_elements))
+}
+
+const fn element_bytes(nested_elements: usize) -> usize {
+    if nested_elements > ELEMENTS_MAX { nested_elements * ELEMENT_BYTES } else { 0 }
+}
+
+fn needs_scan(path: &str, length: usize) -> bool {
+    length > UNSCANNED_BYTES_MAX || (length >= 2 * DEPTH_MAX && is_recursive(path))
 }
 
 fn is_recursive(path: &str) -> bool {

@@ -1,24 +1,25 @@
-//! Translates a call of a batch into a unary request, and its response into answers.
+//! Passes a call of a batch to the entry of all calls, and turns its reply into answers.
 //!
-//! It only refuses what no batch may carry. The pipeline decides all else.
+//! It only refuses what no batch may carry. The entry decides all else.
 
 use std::{future::ready, mem::replace, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
-use http_body_util::{BodyExt as _, Full};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body_util::BodyExt as _;
 use tonic::{Code, Status, body::Body};
 
 use super::outbox::Outbox;
-use quorate_api::{Class, Kind, Operation, Refusal};
-use quorate_listener::{Requests, ResponseFuture};
+use crate::services::handler;
+use quorate_api::{Class, Principal, Refusal};
+use quorate_listener::{
+    Annotations, CallHead, CallOptions, Encoded, MessageMethod, Reply, Requests,
+};
 use quorate_net::Caller;
 use quorate_proto::{
     batch::v1::{Answer, Call},
-    batching::{
-        CREDENTIAL_KEYS, METADATA_BYTES_MAX, METADATA_ENTRIES_MAX, PREFIX_BYTES, allows_metadata,
-        framed,
-    },
+    batching::{METADATA_BYTES_MAX, METADATA_ENTRIES_MAX, PREFIX_BYTES, allows_metadata},
     command::v1::Reason,
     refusal,
 };
@@ -30,17 +31,17 @@ use quorate_types::Duration;
 pub(crate) struct Origin {
     requests: Arc<Requests>,
     pub(super) connection: Caller,
-    credential: Option<(HeaderName, HeaderValue)>,
+    /// The stream's credential. Each call is authenticated with it again.
+    principal: Principal,
     /// The stream's `quorate-` headers: the defaults of its calls, within their limits.
     defaults: Vec<(HeaderName, HeaderValue)>,
     /// The RPC of the last call, which is usually that of the next.
-    last: Option<(&'static Operation, Uri)>,
+    last: Option<MessageMethod>,
 }
 
 impl Origin {
     /// The origin of a stream with these headers.
     pub(crate) fn new(requests: &Arc<Requests>, connection: &Caller, headers: &HeaderMap) -> Self {
-        let entry = |key| Some((HeaderName::from_static(key), headers.get(key)?.clone()));
         let own = headers.iter().filter(|(key, _)| key.as_str().starts_with("quorate-"));
         // One entry too many is enough to have each call refused.
         let own = own.take(METADATA_ENTRIES_MAX + 1);
@@ -48,61 +49,59 @@ impl Origin {
             defaults: own.map(|(key, value)| (key.clone(), value.clone())).collect(),
             requests: Arc::clone(requests),
             connection: connection.clone(),
-            credential: CREDENTIAL_KEYS.into_iter().find_map(entry),
+            principal: requests.principal(headers, connection),
             last: None,
         }
     }
 
     /// Has a call admitted. Its deadline counts from here.
-    pub(super) fn begin(&mut self, call: &Call) -> ResponseFuture {
-        match self.translate(call) {
-            Ok((timeout, request)) => {
-                self.requests.call_within(timeout, self.connection.clone(), request)
-            }
-            Err(status) => Box::pin(ready(Ok(status.into_http()))),
-        }
+    pub(super) fn begin(&mut self, call: &Call) -> BoxFuture<'static, Reply> {
+        self.enter(call).unwrap_or_else(|status| {
+            Box::pin(ready(Reply { annotations: Annotations::default(), response: Err(status) }))
+        })
     }
 
-    fn translate(&mut self, call: &Call) -> Result<(Option<Duration>, Request<Body>), Status> {
+    fn enter(&mut self, call: &Call) -> Result<BoxFuture<'static, Reply>, Status> {
         let timeout = call.timeout.map(Duration::try_from).transpose();
         let timeout = timeout.map_err(|_| invalid("`timeout` is negative".into()))?;
-        // Copied, so that a slow call does not keep its whole batch in memory.
-        let message = framed(&call.request).expect("a batch is far smaller");
-        let mut request = Request::new(Body::new(Full::new(message)));
-        *request.uri_mut() = self.uri_of(&call.method)?;
-        let entries = || {
-            let defaults =
-                self.defaults.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
-            let own = call.metadata.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
-            defaults.filter(|(key, _)| !call.metadata.contains_key(*key)).chain(own)
+        let method = match self.last.take() {
+            Some(last) if last.operation().name == call.method => last,
+            _ => self.method(&call.method)?,
         };
-        if !allows_metadata(entries()) {
-            return Err(wrong_metadata().into());
-        }
-        for (key, value) in entries() {
-            let entry = HeaderName::try_from(key).ok().zip(HeaderValue::from_bytes(value).ok());
-            let (key, value) = entry.ok_or_else(wrong_metadata)?;
-            request.headers_mut().insert(key, value);
-        }
-        if let Some((key, value)) = self.credential.clone() {
-            request.headers_mut().insert(key, value);
-        }
-        Ok((timeout, request))
+        let head = CallHead {
+            principal: self.principal.clone(),
+            connection: self.connection.clone(),
+            timeout,
+            options: self.options(call)?,
+        };
+        // Copied, so that a slow call does not keep its whole batch in memory.
+        let message = Bytes::copy_from_slice(&call.request);
+        Ok(self.requests.call_message(self.last.insert(method), head, message))
     }
 
-    fn uri_of(&mut self, path: &str) -> Result<Uri, Status> {
-        if let Some((_, uri)) = self.last.as_ref().filter(|(last, _)| last.name == path) {
-            return Ok(uri.clone());
-        }
+    fn method(&self, path: &str) -> Result<MessageMethod, Status> {
         let unknown = || Status::unimplemented("`method` is not the path of an RPC of this node");
         let operation = self.requests.operation(path).ok_or_else(unknown)?;
-        // A renewal must never wait behind a batch.
-        if !matches!(operation.kind, Kind::Read | Kind::Change)
-            || operation.class == Class::Sessions
-        {
-            return Err(invalid(format!("a batch cannot carry {path}; call it by itself")).into());
+        match handler(path).and_then(|serve| self.requests.message_method(path, serve)) {
+            // A renewal must never wait behind a batch.
+            Some(method) if operation.class != Class::Sessions => Ok(method),
+            _ => Err(invalid(format!("a batch cannot carry {path}; call it by itself")).into()),
         }
-        Ok(self.last.insert((operation, Uri::from_static(operation.name))).1.clone())
+    }
+
+    fn options(&self, call: &Call) -> Result<CallOptions, Refusal> {
+        let defaults = self.defaults.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+        let own = call.metadata.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+        let entries = defaults.filter(|(key, _)| !call.metadata.contains_key(*key)).chain(own);
+        if !allows_metadata(entries.clone()) {
+            return Err(wrong_metadata());
+        }
+        let mut options = CallOptions::default();
+        for (key, value) in entries {
+            // A key is valid if it could be that of a header, which also ignores its case.
+            options.set(HeaderName::try_from(key).map_err(|_| wrong_metadata())?.as_str(), value);
+        }
+        Ok(options)
     }
 }
 
@@ -119,45 +118,55 @@ fn wrong_metadata() -> Refusal {
 }
 
 /// Runs a call, and adds its answers to the outbox.
-pub(super) async fn answer(id: u64, response: ResponseFuture, outbox: &Outbox) {
-    let Ok(response) = response.await;
-    let (head, mut body) = response.into_parts();
-    let mut data = Bytes::new();
-    let mut prefix_bytes = PREFIX_BYTES;
-    let mut failure = Status::from_header_map(&head.headers);
-    while failure.is_none() {
-        match body.frame().await.map(|frame| frame.map(|frame| frame.into_data())) {
-            Some(Ok(Ok(mut next))) => {
-                let skipped = prefix_bytes.min(next.len());
-                next.advance(skipped);
-                prefix_bytes -= skipped;
-                // One frame is held back, so that the last one goes out with the final answer.
-                let part = replace(&mut data, next);
-                if !part.is_empty() {
-                    outbox.add_part(id, part).await;
-                }
-            }
-            Some(Ok(Err(frame))) => {
-                let trailers = frame.into_trailers().unwrap_or_default();
-                if code_in(&trailers) == Some(Code::Ok) {
-                    let answer = Answer { id, response: data, ..Answer::default() };
-                    return outbox.add(answer, head.headers);
-                }
-                failure = Status::from_header_map(&trailers);
-            }
-            Some(Err(status)) => failure = Some(status),
-            None => break,
+pub(super) async fn answer(id: u64, reply: BoxFuture<'static, Reply>, outbox: &Outbox) {
+    let Reply { annotations, response } = reply.await;
+    let last_part = match response {
+        Ok(Encoded::Whole(message)) => Ok(message),
+        // Boxed, so that the future of a small call stays small.
+        Ok(Encoded::InParts(body)) => Box::pin(send_parts(id, body, outbox)).await,
+        Err(status) => Err(status),
+    };
+    match last_part {
+        Ok(response) => outbox.add(Answer { id, response, ..Answer::default() }, annotations, None),
+        Err(status) => {
+            let answer = Answer {
+                id,
+                code: status.code().into(),
+                message: status.message().to_owned(),
+                details: Bytes::copy_from_slice(status.details()),
+                ..Answer::default()
+            };
+            outbox.add(answer, annotations, Some(status.metadata().clone().into_headers()));
         }
     }
-    let status = failure.unwrap_or_else(|| Status::internal("the response has no status"));
-    let answer = Answer {
-        id,
-        code: status.code().into(),
-        message: status.message().to_owned(),
-        details: Bytes::copy_from_slice(status.details()),
-        ..Answer::default()
-    };
-    let mut headers = head.headers;
-    headers.extend(status.metadata().clone().into_headers());
-    outbox.add(answer, headers);
+}
+
+/// Adds the parts of a large response to the outbox, except the last one, which goes out with the final answer.
+async fn send_parts(id: u64, mut body: Body, outbox: &Outbox) -> Result<Bytes, Status> {
+    let mut last = Bytes::new();
+    let mut prefix_bytes = PREFIX_BYTES;
+    while let Some(frame) = body.frame().await {
+        let mut next = match frame?.into_data() {
+            Ok(next) => next,
+            Err(frame) => {
+                let trailers = frame.into_trailers().unwrap_or_default();
+                if code_in(&trailers) == Some(Code::Ok) {
+                    return Ok(last);
+                }
+                return Err(Status::from_header_map(&trailers).unwrap_or_else(no_status));
+            }
+        };
+        let skipped = prefix_bytes.min(next.len());
+        next.advance(skipped);
+        prefix_bytes -= skipped;
+        let part = replace(&mut last, next);
+        if !part.is_empty() {
+            outbox.add_part(id, part).await;
+        }
+    }
+    Err(no_status())
+}
+
+fn no_status() -> Status {
+    Status::internal("the response has no status")
 }

@@ -1,6 +1,6 @@
 //! `quorate.batch.v1.BatchService`: many unary calls on one stream (decision 81).
 //!
-//! Each call passes the pipeline of a unary call, which admits, authenticates and measures it. The
+//! Each call passes the same entry as a unary call, which admits, authenticates and measures it. The
 //! calls run in other tasks than the stream, so a client that reads nothing holds no admission.
 
 mod calls;

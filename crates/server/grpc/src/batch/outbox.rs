@@ -14,6 +14,7 @@ use http::{HeaderMap, header::CONTENT_TYPE};
 use tokio::sync::Semaphore;
 
 use quorate_api::Memory;
+use quorate_listener::Annotations;
 use quorate_net::{Permit, Share};
 use quorate_proto::batch::v1::{Answer, Metadata};
 use quorate_types::lock;
@@ -48,8 +49,9 @@ struct Queue {
     answers: VecDeque<Answer>,
     bytes: usize,
     held: Option<Permit>,
-    /// The headers of the last answer that has metadata.
-    headers: HeaderMap,
+    /// The metadata that was sent last: the node's, and that of a failure.
+    annotations: Annotations,
+    failure: Option<HeaderMap>,
     reader: Option<Waker>,
 }
 
@@ -58,13 +60,21 @@ impl Outbox {
         Self { queue: Mutex::default(), parts: Semaphore::new(PARTS_MAX), memory }
     }
 
-    /// Adds the last answer of a call, with the headers of its response.
-    pub(super) fn add(&self, mut answer: Answer, headers: HeaderMap) {
+    /// Adds the last answer of a call, with the node's metadata and that of its failure.
+    pub(super) fn add(
+        &self,
+        mut answer: Answer,
+        annotations: Annotations,
+        failure: Option<HeaderMap>,
+    ) {
         let mut queue = lock(&self.queue);
         // Metadata is sent only if it differs from the last that was sent.
-        if queue.headers != headers {
+        if queue.annotations != annotations || queue.failure != failure {
+            let mut headers = annotations.headers();
+            headers.extend(failure.clone().unwrap_or_default());
             answer.metadata = Some(metadata(&headers));
-            queue.headers = headers;
+            queue.annotations = annotations;
+            queue.failure = failure;
         }
         queue.push(answer, &self.memory);
     }

@@ -1,5 +1,7 @@
 //! `quorate.kv.v1.KvService`: the key-value store. A large response is encoded while it is sent.
 
+use std::sync::Arc;
+
 use futures_util::TryStreamExt as _;
 use prost::{
     Message as _,
@@ -8,7 +10,7 @@ use prost::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::translate::{Responses, broken, parts, responses, service};
-use quorate_api::{RangesResponse, only_reads};
+use quorate_api::{Api, Call, RangesResponse, only_reads};
 use quorate_listener::{Encoding, Pieces, Sizes};
 use quorate_proto::kv::v1::{self as pb, kv_service_server::KvService, response_op};
 
@@ -24,46 +26,13 @@ const TXN_TAG: u32 = 4;
 
 service! {
     KvService
-    unary {}
+    unary {
+        range(pb::RangeRequest) => in_parts,
+        delete_range(pb::DeleteRangeRequest) => in_parts,
+        txn(pb::TxnRequest) => in_parts,
+    }
     watches {
         watch(pb::WatchRequest) => WatchStream,
-    }
-
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        let (call, request) = parts(request);
-        if request.whole.is_none() || request.range_end.is_empty() {
-            return Ok(Response::new(self.0.read(request, call).await?));
-        }
-        // Boxed, so that the future of a read of one key stays small.
-        let read = Box::pin(self.0.read_ranges(request, call, encoded_size)).await?;
-        Ok(respond(read, |range, sizes| Pieces::before_keys(&range, KVS_TAG, sizes)))
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (call, request) = parts(request);
-        let execute = |op, call| self.0.execute(op, call);
-        let done = self.0.change_ranges(request, call, encoded_size, execute).await?;
-        Ok(respond(done, |deletion, sizes| Pieces::before_keys(&deletion, PREV_KVS_TAG, sizes)))
-    }
-
-    async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (call, request) = parts(request);
-        let done = if only_reads(&request) {
-            Box::pin(self.0.read_ranges(request, call, encoded_size)).await?
-        } else {
-            let execute = |op, call| self.0.execute(op, call);
-            self.0.change_ranges(request, call, encoded_size, execute).await?
-        };
-        Ok(respond(done, txn_pieces))
     }
 
     type PutStreamStream = Responses<pb::PutStreamResponse>;
@@ -75,6 +44,43 @@ service! {
         let (call, requests) = parts(request);
         Ok(responses(self.0.put_stream(requests.map_err(broken), call)))
     }
+}
+
+async fn range(
+    api: &Arc<Api>,
+    request: pb::RangeRequest,
+    call: Call,
+) -> Result<Response<pb::RangeResponse>, Status> {
+    if request.whole.is_none() || request.range_end.is_empty() {
+        return Ok(Response::new(api.read(request, call).await?));
+    }
+    // Boxed, so that the future of a read of one key stays small.
+    let read = Box::pin(api.read_ranges(request, call, encoded_size)).await?;
+    Ok(respond(read, |range, sizes| Pieces::before_keys(&range, KVS_TAG, sizes)))
+}
+
+async fn delete_range(
+    api: &Arc<Api>,
+    request: pb::DeleteRangeRequest,
+    call: Call,
+) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    let execute = |op, call| api.execute(op, call);
+    let done = api.change_ranges(request, call, encoded_size, execute).await?;
+    Ok(respond(done, |deletion, sizes| Pieces::before_keys(&deletion, PREV_KVS_TAG, sizes)))
+}
+
+async fn txn(
+    api: &Arc<Api>,
+    request: pb::TxnRequest,
+    call: Call,
+) -> Result<Response<pb::TxnResponse>, Status> {
+    let done = if only_reads(&request) {
+        Box::pin(api.read_ranges(request, call, encoded_size)).await?
+    } else {
+        let execute = |op, call| api.execute(op, call);
+        api.change_ranges(request, call, encoded_size, execute).await?
+    };
+    Ok(respond(done, txn_pieces))
 }
 
 /// The size of a key in a response, from the key without its value and the value's length.

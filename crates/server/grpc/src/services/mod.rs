@@ -8,6 +8,7 @@ mod discovery;
 mod election;
 mod event;
 mod group;
+mod handlers;
 mod kv;
 mod lock;
 pub(crate) mod reflection;
@@ -17,4 +18,5 @@ mod sql;
 mod transaction;
 mod translate;
 
+pub(crate) use handlers::handler;
 pub(crate) use translate::Translator;

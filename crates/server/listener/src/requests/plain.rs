@@ -10,13 +10,15 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::Body as _;
 use tonic::{Code, body::Body};
 
-use super::{OpenRequest, Requests};
+use super::{
+    Requests,
+    head::{CallHead, CallOptions},
+};
 use crate::{buffers::counted, protocol::too_large};
-use quorate_api::{Api, Arrival, Call, Memory, Principal, Refusal};
+use quorate_api::{Api, Call, Memory, Principal, Refusal};
 use quorate_metrics::traced;
 use quorate_net::{Caller, Permit};
 use quorate_proto::{
-    TRACEPARENT,
     command::v1::Reason,
     refusal,
     status::{code, to_refusal},
@@ -42,18 +44,16 @@ impl Requests {
         let api = self.api.clone().expect("only tests of gRPC calls have no node");
         let headers = request.headers();
         let authorization = (self.protocol.credential)(headers).map(HeaderValue::as_bytes);
-        let admitted = self.admission.admit(Arrival {
-            operation: measured.method,
+        let caller = CallHead {
             principal: Principal::of(authorization, &connection),
-            connection: Some(connection),
+            connection,
             timeout: timeout_in(headers),
-        });
-        let parent = headers.get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
-        let mut open = OpenRequest::new(&self.reporters, measured, &request, parent);
+            options: CallOptions::of(headers),
+        };
+        let (mut open, entered) = self.enter(measured, caller);
         let (head, body) = request.into_parts();
         let answer = async move {
-            let (admitted, mut ticket) = admitted?;
-            let call = api.authenticate(admitted).await?;
+            let (call, mut ticket) = entered?.authenticate(Some(&api)).await?;
             let memory = Memory::of(&call);
             let (body, held) = ticket.receive(&call, read(body, &memory)).await??;
             let served = serve(api, call, Request::from_parts(head, body));
@@ -70,8 +70,7 @@ impl Requests {
         };
         Box::pin(async move {
             let result = traced(&mut open.trace, answer).await;
-            open.code = code_of(&result);
-            drop(open);
+            open.close(code_of(&result));
             result
         })
     }
