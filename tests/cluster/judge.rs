@@ -244,7 +244,7 @@ async fn a_wrong_command_line_of_a_test_gets_one_line_and_starts_nothing() {
         ("test counter --plan raft -- true", "raft: this test has no fault \"kill-voter\""),
         ("test counter --stage election -- true", "--stage is only for the exercise raft"),
         ("new raft --language python", "no starter in Python"),
-        ("new counter .", ". is not empty"),
+        ("new counter --dir .", ". is not empty"),
     ] {
         let mut command = Command::new(PROGRAM);
         command.arg("lab").args(line.split(' ')).env("QUORATE_SOURCE", env!("CARGO_MANIFEST_DIR"));

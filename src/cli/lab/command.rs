@@ -39,7 +39,7 @@ pub enum LabCommand {
     Test(Box<TestArgs>),
     /// Write the first program of an exercise, which fails under faults
     #[command(
-        after_help = "Examples:\n  quorate lab new counter --language python\n  quorate lab new raft my-raft"
+        after_help = "Examples:\n  quorate lab new counter --language python\n  quorate lab new raft --dir my-raft"
     )]
     New(NewArgs),
     /// Play a run of `lab test`, or another recording, in the browser

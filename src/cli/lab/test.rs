@@ -120,7 +120,7 @@ pub struct NewArgs {
     /// Exercise to begin
     exercise: ExerciseArg,
     /// New folder for the program [default: the exercise's name]
-    #[arg(value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Python is for exercises 1 to 5, and Go for the first
     #[arg(long, default_value = "rust")]
@@ -331,7 +331,7 @@ impl NewArgs {
         let dir = self.dir.unwrap_or_else(|| name.into());
         if dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(Error::Usage(format!(
-                "{} is not empty; name a new folder after the exercise",
+                "{} is not empty; name a new folder with --dir",
                 dir.display()
             )));
         }

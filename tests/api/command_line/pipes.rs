@@ -103,6 +103,12 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "HELD",
     ),
     (
+        &["lab test plan", "lab test junit"],
+        r#"echo '{"fault":"kill-writer"}' | marked | quorate lab test --plan - --junit - --check true \
+          --copies 1 -- sh -c 'while :; do quorate kv put k v; sleep 0.2; done'"#,
+        "</testsuite>",
+    ),
+    (
         &["sim save_plan", "sim plan", "sim history", "sim scene"],
         "quorate sim --seed 0 --save-plan - --history named | tee plan | marked |
           quorate sim --plan - --history - > history; cmp history named

@@ -96,16 +96,26 @@ impl Test {
         let run = Arc::new(Run::new(self.quorate.clone(), dir, self.show_progress));
         let copies = Arc::new(Copies::new(Arc::clone(&run), self.copies, self.start_limit));
         let mut plan = Plan::default();
+        // It outlives the report, which must not show what the end of the cluster does to the copies.
+        let mut scenario = None;
+        let conducted = async {
+            private::create_dir(&run.dir)?;
+            private::create_dir(&run.shared_dir())?;
+            let scenario = scenario.insert(self.scenario(&run, &copies).await?);
+            self.conduct(&run, &copies, &**scenario, &mut plan).await
+        };
         // The launcher of clusters is made for tests, and panics if a node does not start.
-        let conducted = Box::pin(catch_panic_async(self.conduct(&run, &copies, &mut plan)));
+        let panicked =
+            |panic| Err(Stop::inconclusive(format!("the laboratory has failed: {panic}")));
         let ending = tokio::select! {
             biased;
             () = interrupted.cancelled() => Err(Stop::inconclusive("the run was interrupted")),
             reason = run.stopped() => Err(reason),
-            ending = conducted => ending.unwrap_or_else(|panic| Err(Stop::inconclusive(format!("the laboratory has failed: {panic}")))),
+            ending = Box::pin(catch_panic_async(conducted)) => ending.unwrap_or_else(panicked),
         };
         let report =
             Report::new(run.history().clone(), plan, ending.err(), run.now(), self.to_json);
+        drop(scenario);
         for copy in copies.numbers() {
             copies.kill(copy);
         }
@@ -121,13 +131,11 @@ impl Test {
 
     async fn conduct(
         &self,
-        run: &Arc<Run>,
-        copies: &Arc<Copies>,
+        run: &Run,
+        copies: &Copies,
+        scenario: &dyn Scenario,
         plan: &mut Plan,
     ) -> Result<(), Stop> {
-        private::create_dir(&run.dir)?;
-        private::create_dir(&run.shared_dir())?;
-        let scenario = self.scenario(run, copies).await?;
         for copy in copies.numbers() {
             let mut environment = scenario.environment(copy)?;
             environment.push(("QUORATE_COPY", copy.to_string()));
@@ -136,7 +144,7 @@ impl Test {
         scenario.await_start().await?;
         run.progress("the program runs");
         let faults = async {
-            self.inject_all(run, &*scenario, plan).await?;
+            self.inject_all(run, scenario, plan).await?;
             run.progress("the program recovers");
             let give_up = run.now() + RECOVERY_LIMIT;
             while !evidence::has_recovered(&run.history()) && run.now() < give_up {

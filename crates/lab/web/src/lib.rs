@@ -14,6 +14,7 @@ mod gateway;
 pub mod job;
 mod jobs;
 pub mod live;
+mod player;
 mod routes;
 mod sagas;
 mod server;

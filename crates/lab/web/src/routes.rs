@@ -4,7 +4,7 @@ use std::{convert::Infallible, ops::Deref, path::PathBuf, sync::Arc, time::Durat
 
 use axum::{
     Router,
-    body::{Body, Bytes},
+    body::Body,
     extract::{FromRequest as _, Request, State},
     http::{Method, StatusCode, Uri, header::CONTENT_TYPE},
     middleware::{Next, from_fn_with_state},
@@ -136,20 +136,6 @@ impl Site {
     }
 }
 
-/// The routes of a page without a cluster, which plays a recording.
-pub(crate) fn player(recording: String) -> Router {
-    let info = json!({"version": env!("CARGO_PKG_VERSION"), "recording": true});
-    let recording = Bytes::from(recording);
-    Router::new()
-        .route("/api/info", get(move || async move { reply(&info) }))
-        .route(
-            "/api/recording",
-            get(move || async move { ([(CONTENT_TYPE, "application/jsonl")], recording) }),
-        )
-        .method_not_allowed_fallback(wrong_method)
-        .fallback(asset)
-}
-
 async fn admit_to_simulator(
     cluster: State<Arc<Cluster>>,
     viewer: Viewer,
@@ -160,7 +146,7 @@ async fn admit_to_simulator(
     Ok(next.run(request).await)
 }
 
-async fn wrong_method(method: Method, uri: Uri) -> Failure {
+pub(crate) async fn wrong_method(method: Method, uri: Uri) -> Failure {
     Failure::new(StatusCode::METHOD_NOT_ALLOWED, format!("{} does not accept {method}", uri.path()))
 }
 
@@ -173,7 +159,7 @@ fn tail(uri: &Uri) -> &str {
     uri.path().splitn(4, '/').last().unwrap_or_default()
 }
 
-async fn asset(method: Method, uri: Uri) -> Answer {
+pub(crate) async fn asset(method: Method, uri: Uri) -> Answer {
     if !matches!(method, Method::GET | Method::HEAD) {
         return Err(not_found(&uri));
     }

@@ -29,7 +29,8 @@ use tower::ServiceExt as _;
 use crate::{
     access::{Access, HEADERS, PageToken, login_name},
     live::Live,
-    routes::{self, Site},
+    player,
+    routes::Site,
 };
 use quorate_net::{Denial, DenialKind, DenialLog, ListenOptions, Pool, Tls, incoming};
 use quorate_runtime::{boxed, tcp::TcpListener};
@@ -109,7 +110,7 @@ impl Listener {
 
     /// Serves a page that only plays a recording, which has one event per line. It ends when it is dropped.
     pub async fn play(self, recording: String) {
-        self.accept(routes::player(recording)).await;
+        self.accept(player::routes(recording)).await;
     }
 
     async fn accept(self, routes: Router) {
