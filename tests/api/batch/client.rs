@@ -67,6 +67,7 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
     let client = builder(cluster.endpoint(1)).build().unwrap();
     all_succeed(&builder(cluster.endpoint(1)).batching(false).build().unwrap(), "a", 1).await;
     all_succeed(&client.with_metadata(entry("tenant", "blue")), "b", 1).await;
+    all_succeed(&client.with_interceptor(Ok), "b", 1).await;
     all_succeed(&client, "c", 17 << 10).await;
     assert_eq!(streams(&cluster).await, 0);
 
@@ -81,7 +82,7 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
     assert!(batched(&cluster).await > reads, "no put was batched");
     assert_eq!(counts(), before.map(|count| count + CALLS));
     eventually("each put to be counted", async || {
-        (completed(&cluster, r#"method="Put",code="OK""#).await == 4 * CALLS).then_some(())
+        (completed(&cluster, r#"method="Put",code="OK""#).await == 5 * CALLS).then_some(())
     })
     .await;
 }

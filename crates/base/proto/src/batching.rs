@@ -14,9 +14,6 @@ pub const METADATA_ENTRIES_MAX: usize = 8;
 /// The most bytes in all keys and values of a call's metadata.
 pub const METADATA_BYTES_MAX: usize = 2 << 10;
 
-/// The headers that may carry a credential. Those of a stream apply to each of its calls.
-pub const CREDENTIAL_KEYS: [&str; 2] = ["authorization", "token"];
-
 /// The size of gRPC's prefix of a message: a flag for compression, and the length.
 pub const PREFIX_BYTES: usize = 5;
 

@@ -3,6 +3,8 @@
 //! Opening connections is behind a trait, so that a balancer can use anything that answers gRPC
 //! requests. This module does not reconnect, count or choose.
 
+pub(crate) mod message;
+
 use std::{fmt, sync::Arc};
 
 use http::{
@@ -16,7 +18,7 @@ use tonic::body::Body;
 use tower::ServiceExt as _;
 
 use crate::{
-    Endpoint,
+    Endpoint, MessageCall, MessageOutcome,
     error::{CallError, NotConnected},
     http2::{Calls, KeepAlive},
 };
@@ -48,6 +50,12 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
 pub trait Connection: Send + Sync + 'static {
     /// Sends a request.
     fn call(&self, request: Request<Body>) -> BoxFuture<Result<Response<Body>, CallError>>;
+
+    /// Takes a call that it can carry without an HTTP request. Default: `None`, which means that
+    /// the caller must use [`Connection::call`].
+    fn offer(&self, _call: &mut MessageCall) -> Option<BoxFuture<MessageOutcome>> {
+        None
+    }
 
     /// The maximum number of concurrent calls, as far as known. If that many are in flight,
     /// further calls go to other endpoints, and only wait here if those are full too. Default:

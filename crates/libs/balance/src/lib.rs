@@ -48,6 +48,7 @@ mod worker;
 
 pub use builder::BalancerBuilder;
 pub use connection::KEEPALIVE_INTERVAL;
+pub use connection::message::{MessageCall, MessageOutcome};
 pub use connection::{Connect, Connection, Http2Connector};
 pub use endpoint::Endpoint;
 pub use error::{CallError, Error, NotConnected};

@@ -26,7 +26,9 @@ use tracing::Instrument as _;
 
 use crate::{
     Avoid, BalancerView, BoxFuture, CallError, Connection, Connectivity, Hints, Interceptors,
-    Prefer, ServedBy, deadline_exceeded,
+    MessageCall, MessageOutcome, Prefer, ServedBy,
+    connection::message,
+    deadline_exceeded,
     load::Call,
     options::Options,
     policy::{Backend, PickInfo, mix},
@@ -433,6 +435,20 @@ impl Picked {
     #[must_use]
     pub fn backend(&self) -> &Backend {
         &self.backend
+    }
+
+    /// Sends a call without an HTTP request; `None` if the connection does not
+    /// [take](Connection::offer) it. Its deadline is enforced on this side too.
+    pub fn offer(
+        &self,
+        call: &mut MessageCall,
+    ) -> Option<impl Future<Output = MessageOutcome> + use<>> {
+        let outcome = self.connection.offer(call)?;
+        let span =
+            tracing::debug_span!("attempt", endpoint = self.address(), attempt = self.attempt);
+        let load = Arc::clone(self.backend.shared_load());
+        let counted = Call::start(load, self.clock, call.deadline.map(Deadline::own));
+        Some(message::report(counted, outcome, call.deadline).instrument(span))
     }
 
     /// Sends one attempt and waits for the start of the response, in a separate span.

@@ -292,7 +292,7 @@ impl ClientBuilder {
     /// Default `true`. Disable it if a proxy must see each call.
     ///
     /// Unary RPCs still carry ranges of keys, long lists, calls that wait, requests above
-    /// 16 KiB, and calls with metadata of your own. If you drop
+    /// 16 KiB, and all calls with metadata or an interceptor of your own. If you drop
     /// a call that has left in a batch, the node may still work on it until its deadline.
     ///
     /// ```

@@ -98,7 +98,13 @@ impl Deadline {
     /// A deadline of this process, `limit` from now. More than 30 years count as 30 years.
     #[must_use]
     pub fn after(limit: Duration) -> Self {
-        Self { at: Instant::now() + limit.min(LIMIT_MAX), is_own: true }
+        Self::own(Instant::now() + limit.min(LIMIT_MAX))
+    }
+
+    /// A deadline that this process has set.
+    #[must_use]
+    pub const fn own(at: Instant) -> Self {
+        Self { at, is_own: true }
     }
 
     /// A deadline that a caller has chosen. Its expiry counts against no service.

@@ -21,21 +21,21 @@ use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep_until, timeout, timeout_at},
 };
-use tonic::Status;
+use tonic::{Status, metadata::MetadataMap};
 
 use crate::{
     Client, Error,
     call::{
         outcome::{Cause, RetryDecision, decide, decides_both},
-        raw,
+        raw::{self, Answer, Transport},
     },
     client::retries::Pauses,
     client::stack::{BREAKER_TIME_MIN, breaker_bypass_wait, verdict},
 };
-use quorate_balance::Picked;
+use quorate_balance::{MessageCall, Picked};
 use quorate_net::Fault;
-use quorate_proto::{Effect, Method, TRACEPARENT, command::v1::Reason};
-use quorate_resilience::{Breaker, Deadline, breaker::Verdict, grpc::CIRCUIT_OPEN, time_out};
+use quorate_proto::{CLUSTER_ID_KEY, Effect, Method, TRACEPARENT, command::v1::Reason};
+use quorate_resilience::{Breaker, breaker::Verdict, grpc::CIRCUIT_OPEN, time_out};
 use quorate_types::{Duration, Rng};
 
 /// A node counts as silent after this fraction of the call's remaining time.
@@ -57,7 +57,7 @@ type Responder = Option<Arc<str>>;
 type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 
 /// The encoded response to one attempt.
-type AttemptResult = Result<tonic::Response<Bytes>, Status>;
+type AttemptResult = Result<Answer, Status>;
 
 /// An attempt that waits for the response of its node.
 struct InFlight<'a, F> {
@@ -106,32 +106,35 @@ impl Client {
             response = decode(encoded)?;
             Ok(())
         };
-        self.exchange(limit, method, &mut || request.clone(), &mut take).await?;
+        self.exchange(limit, method, None, &mut || request.clone(), &mut take).await?;
         Ok(response)
     }
 
-    /// Sends an encoded request until `take` accepts an encoded response.
+    /// Sends an encoded request until `take` accepts an encoded response. `origins` are the clusters
+    /// that its numbers may come from.
     ///
     /// The future is boxed so that it is compiled once, and not for each message in each program.
     pub(super) fn exchange<'a>(
         &'a self,
         limit: Limit,
         method: Method,
+        origins: Option<&'a str>,
         request: &'a mut Encode<'a>,
         take: &'a mut DecodeResponse<'a>,
     ) -> Pin<Box<dyn Future<Output = Result<Responder, Error>> + Send + 'a>> {
-        Box::pin(self.attempts(limit, method, request, take))
+        Box::pin(self.attempts(limit, method, origins, request, take))
     }
 
     async fn attempts(
         &self,
         limit: Limit,
         method: Method,
+        origins: Option<&str>,
         encode: &mut Encode<'_>,
         take: &mut DecodeResponse<'_>,
     ) -> Result<Responder, Error> {
         self.retries.called();
-        let mut attempts = Attempts::new(self, method.effect, limit);
+        let mut attempts = Attempts { origins, ..Attempts::new(self, method.effect, limit) };
         loop {
             let began = Instant::now();
             let (permit, node) = match self.permit_and_node(&attempts).await {
@@ -146,9 +149,9 @@ impl Client {
             drop(permit);
             let status = match response {
                 Ok(response) => {
-                    self.router.record_leader(response.metadata());
-                    let cluster = self.history.responded(response.metadata());
-                    let Err(status) = take(response.into_inner()) else { return Ok(cluster) };
+                    self.router.record_leader(&response.metadata);
+                    let cluster = self.history.responded(&response.metadata);
+                    let Err(status) = take(response.message) else { return Ok(cluster) };
                     status
                 }
                 Err(status) => {
@@ -170,22 +173,6 @@ impl Client {
             Limit::Waiting(_) | Limit::Outage { .. } => None,
         };
         Ok((permit, self.pick(attempts).await?))
-    }
-
-    fn message(&self, request: Bytes, attempts: &Attempts<'_>) -> tonic::Request<Bytes> {
-        let mut message = tonic::Request::new(request);
-        if let Some(left) = attempts.left() {
-            message.set_timeout(left);
-        }
-        // A call that waits for a lock may use up its time at a healthy node.
-        if let (Limit::Waiting(_), Some(deadline)) = (attempts.limit, attempts.deadline) {
-            message.extensions_mut().insert(Deadline::inherited(deadline));
-        }
-        if let Some(parent) = self.trace_parent() {
-            let text = parent.to_string().parse().expect("hexadecimal digits and dashes");
-            message.metadata_mut().insert(TRACEPARENT, text);
-        }
-        message
     }
 
     /// Another available node for a hedged attempt, if the budget allows it.
@@ -226,6 +213,8 @@ pub(crate) struct Attempts<'a> {
     client: &'a Client,
     effect: Effect,
     limit: Limit,
+    /// The clusters that the numbers of a unary request may come from.
+    origins: Option<&'a str>,
     pub(crate) deadline: Option<Instant>,
     outage_since: Option<Instant>,
     established: bool,
@@ -258,6 +247,7 @@ impl<'a> Attempts<'a> {
             client,
             effect,
             limit,
+            origins: None,
             deadline,
             outage_since: None,
             established: false,
@@ -313,6 +303,18 @@ impl<'a> Attempts<'a> {
         self.left().map(|left| left / HEDGE_DELAY_DIVISOR)
     }
 
+    fn metadata(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        if let Some(parent) = self.client.trace_parent() {
+            let text = parent.to_string().parse().expect("hexadecimal digits and dashes");
+            metadata.insert(TRACEPARENT, text);
+        }
+        if let Some(origins) = self.origins {
+            metadata.insert(CLUSTER_ID_KEY, origins.parse().expect("ids are visible ASCII"));
+        }
+        metadata
+    }
+
     /// Sends one attempt to a node.
     fn send(
         &self,
@@ -320,15 +322,26 @@ impl<'a> Attempts<'a> {
         method: Method,
         request: Bytes,
     ) -> impl Future<Output = AttemptResult> + use<> {
-        let batches = method.is_small
-            && self.client.stack.batches()
-            && matches!(self.limit, Limit::Within(_));
-        let message = self.client.message(request, self);
+        let transport = match self.limit {
+            Limit::Within(_) if method.is_small && self.client.stack.batches() => {
+                Transport::Batched
+            }
+            Limit::Within(_) | Limit::Outage { .. } => Transport::Unary,
+            Limit::Waiting(_) => Transport::Waiting,
+        };
+        let call = MessageCall {
+            path: method.path,
+            request,
+            metadata: self.metadata(),
+            credential: None,
+            deadline: self.deadline,
+            response_bytes_max: raw::response_bytes_max(method),
+        };
         let breaker = self.breaker(node);
         let node = node.clone();
         async move {
             let permit = breaker.as_ref().map(Breaker::try_acquire).transpose()?;
-            let response = raw::unary(node, method, message, batches).await;
+            let response = raw::send(node, method, call, transport).await;
             if let Some(permit) = permit {
                 permit.record(response.as_ref().map_or_else(verdict, |_| Verdict::Success));
             }

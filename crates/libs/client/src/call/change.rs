@@ -134,7 +134,7 @@ impl Client {
         request: &mut dyn AnyRequest,
         response: &mut dyn ResponseSlot,
     ) -> Result<(), Error> {
-        let naming = self.origins(request.message()).map(|origins| Box::new(self.naming(&origins)));
+        let origins = self.origins(request.message());
         let is_small = method.is_small && !needs_stream(request.message());
         let method = Method { is_small, ..method };
         let mut sent_at = None;
@@ -149,8 +149,8 @@ impl Client {
             request.encode_attempt()
         };
         let mut take = |encoded| response.replace(encoded);
-        let client = naming.as_deref().unwrap_or(self);
-        let responder = client.exchange(limit, method, &mut encode, &mut take).await?;
+        let responder =
+            self.exchange(limit, method, origins.as_deref(), &mut encode, &mut take).await?;
         if let Some(cluster) = responder {
             self.history.record(&cluster, request.message(), response);
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
 use crate::{Error, client::spare::Spreading};
-use quorate_balance::{CallError, Connect, Connection, Endpoint};
+use quorate_balance::{CallError, Connect, Connection, Endpoint, MessageCall, MessageOutcome};
 use quorate_net::Token;
 use quorate_resilience::{BoxError, BoxFuture};
 use quorate_types::Duration;
@@ -107,6 +107,13 @@ impl Credential {
             return refusal.into_transient();
         }
         refusal
+    }
+
+    /// The header that shows the current token.
+    fn header(&self) -> (HeaderName, HeaderValue) {
+        let current = self.current(READ_INTERVAL);
+        let name = if current.is_jwt { JWT_HEADER } else { AUTHORIZATION };
+        (name, current.header.clone())
     }
 
     /// Whether it is a JWT that its file or provider replaces.
@@ -206,11 +213,15 @@ impl Connection for Authenticated {
         if let Some(credential) = &self.credential
             && !request.headers().contains_key(AUTHORIZATION)
         {
-            let current = credential.current(READ_INTERVAL);
-            let name = if current.is_jwt { JWT_HEADER } else { AUTHORIZATION };
-            request.headers_mut().insert(name, current.header.clone());
+            let (name, value) = credential.header();
+            request.headers_mut().insert(name, value);
         }
         self.inner.call(request)
+    }
+
+    fn offer(&self, call: &mut MessageCall) -> Option<BoxFuture<MessageOutcome>> {
+        call.credential = self.credential.as_deref().map(Credential::header);
+        self.inner.offer(call)
     }
 
     fn concurrency_max(&self) -> usize {

@@ -12,7 +12,9 @@ use tokio::{runtime::Handle, sync::watch};
 use tonic::body::Body;
 
 use crate::client::batch::Batching;
-use quorate_balance::{CallError, Connect, Connection, Endpoint, Http2Connector};
+use quorate_balance::{
+    CallError, Connect, Connection, Endpoint, Http2Connector, MessageCall, MessageOutcome,
+};
 use quorate_proto::session::v1::KeepAliveRequest;
 use quorate_resilience::{BoxError, BoxFuture, Deadline};
 use quorate_types::lock;
@@ -147,6 +149,10 @@ impl Connection for Connections {
             };
             Ok(response.map(|body| Body::new(body.map_frame(counted))))
         })
+    }
+
+    fn offer(&self, call: &mut MessageCall) -> Option<BoxFuture<MessageOutcome>> {
+        self.first.offer(call)
     }
 
     fn concurrency_max(&self) -> usize {

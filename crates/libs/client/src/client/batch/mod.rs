@@ -1,11 +1,10 @@
 //! Sends the small calls of a busy connection on one stream (decision 81).
 //!
-//! This lies below the balancer, the breakers and the interceptors, which see each call as a unary
-//! one. A call that certainly was not begun is sent as a unary RPC. Nothing here retries any other.
+//! This lies below the balancer and the breakers, which count each call. Nothing here retries one.
 
 mod connection;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use connection::{Answered, Batchable, Batching, needs_stream, post};
+pub(crate) use connection::{Batching, needs_stream, post};

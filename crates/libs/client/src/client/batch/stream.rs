@@ -26,7 +26,7 @@ use tokio::{
 };
 use tonic::{Code, Status, Streaming, body::Body, codec::Codec as _, metadata::MetadataMap};
 
-use quorate_balance::CallError;
+use quorate_balance::{CallError, MessageOutcome as Outcome};
 use quorate_proto::{
     Codec,
     batch::v1::{Answer, Call, ExchangeRequest, ExchangeResponse},
@@ -54,18 +54,6 @@ const TURNS_MAX: u8 = 3;
 
 /// How often a stream that takes no more calls checks whether a caller still waits.
 const ABANDONED_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How a call has ended.
-pub(super) enum Outcome {
-    /// The response's message, and headers with the status OK.
-    Response(Bytes, Arc<HeaderMap>),
-    /// The status that the node has sent for it.
-    Status(Status),
-    /// The stream broke after the call had left.
-    Unknown(Status),
-    /// No node has begun it, and none will.
-    NotBegun,
-}
 
 #[derive(Default)]
 pub(super) struct BatchStream {
@@ -222,11 +210,11 @@ impl BatchStream {
         let (head, body) = response.into_parts();
         let decoder = Codec::<ExchangeRequest, ExchangeResponse>::default().decoder();
         let mut responses = Streaming::new_response(decoder, body, head.status, None, None);
-        let mut headers = Arc::new(success(BTreeMap::new()));
+        let mut headers = Arc::default();
         while let Some(response) = responses.message().await.map_err(unknown)? {
             for mut answer in response.answers {
                 if let Some(metadata) = answer.metadata.take() {
-                    headers = Arc::new(success(metadata.entries));
+                    headers = Arc::new(to_metadata(metadata.entries));
                 }
                 self.deliver(answer, &headers);
             }
@@ -247,14 +235,12 @@ impl BatchStream {
         if lasts || to_refusal(&status).is_some() { Ok(()) } else { Err(unknown(status)) }
     }
 
-    fn deliver(&self, answer: Answer, headers: &Arc<HeaderMap>) {
+    fn deliver(&self, answer: Answer, headers: &Arc<MetadataMap>) {
         let Answer { id, response, more, code, message, details, metadata: _ } = answer;
         let Some(mut waiter) = lock(&self.state).sent.remove(&id) else { return };
         let limit = waiter.response_bytes_max;
         let outcome = if code != Code::Ok as i32 {
-            let mut headers = HeaderMap::clone(headers);
-            headers.remove(Status::GRPC_STATUS);
-            let metadata = MetadataMap::from_headers(headers);
+            let metadata = MetadataMap::clone(headers);
             let status = Status::with_details_and_metadata(code.into(), message, details, metadata);
             Outcome::Status(status)
         } else if waiter.parts.len() + response.len() > limit {
@@ -301,8 +287,8 @@ impl Drop for Driver {
     }
 }
 
-/// The headers of a successful response with this metadata.
-fn success(entries: BTreeMap<String, String>) -> HeaderMap {
+/// The well-formed entries of an answer's metadata.
+fn to_metadata(entries: BTreeMap<String, String>) -> MetadataMap {
     let mut headers = HeaderMap::new();
     for (key, value) in entries {
         if let Ok(name) = HeaderName::try_from(key)
@@ -311,8 +297,7 @@ fn success(entries: BTreeMap<String, String>) -> HeaderMap {
             headers.append(name, value);
         }
     }
-    headers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-    headers
+    MetadataMap::from_headers(headers)
 }
 
 /// The error of the calls of a stream that has ended with this status. A connection's error is

@@ -9,8 +9,8 @@ use prost::Message as _;
 use tokio::{runtime::Handle, time::Instant};
 use tonic::{Status, body::Body};
 
-use super::stream::{BatchStream, Outcome};
-use quorate_balance::CallError;
+use super::stream::BatchStream;
+use quorate_balance::{CallError, MessageOutcome as Outcome};
 use quorate_proto::{
     batch::v1::{Answer, Call, ExchangeResponse},
     batching::framed,
