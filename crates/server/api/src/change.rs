@@ -108,25 +108,34 @@ impl Api {
     /// # Errors
     /// The refusal of the node or of the state machine; its reason shows whether the outcome is
     /// unknown.
-    pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
+    pub fn execute(
+        &self,
+        op: Op,
+        call: Call,
+    ) -> impl Future<Output = Result<outcome::Result, Refusal>> {
+        // Each future on the way would keep two copies of the command's 456 bytes.
+        self.execute_boxed(Box::new(op), call)
+    }
+
+    async fn execute_boxed(&self, op: Box<Op>, call: Call) -> Result<outcome::Result, Refusal> {
         let precheck = policy(&op).precheck;
         self.check_command(&op, precheck)?;
 
         // The rare cases are boxed, so that the future of a put stays small.
-        if self.may_be_lost(&op, &call) {
-            boxed(self.check_history(&op, &call)).await?;
+        if self.may_be_lost(&*op, &call) {
+            boxed(self.check_history(&*op, &call)).await?;
         }
-        if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
-            return boxed(self.read_txn(op, &call)).await;
+        if matches!(&*op, Op::Txn(txn) if only_reads(txn)) {
+            return boxed(self.read_txn(*op, &call)).await;
         }
 
-        let rights = self.authorize(&call, &op).await?;
+        let rights = self.authorize(&call, &*op).await?;
         if let Some(scans) = Scans::of(&op) {
             boxed(self.pace_scans(scans, &rights, &call)).await?;
         }
         match precheck {
-            Precheck::Document => return boxed(self.propose_document(op, &rights, &call)).await,
-            Precheck::Issuer => return boxed(self.propose_issuer(op, &rights, &call)).await,
+            Precheck::Document => return boxed(self.propose_document(*op, &rights, &call)).await,
+            Precheck::Issuer => return boxed(self.propose_issuer(*op, &rights, &call)).await,
             Precheck::Majority { without, successor } => {
                 boxed(self.check_majority_without(without, successor, &call)).await?;
             }
@@ -175,13 +184,13 @@ impl Api {
     /// caller loses its permission.
     async fn propose_waiting(
         &self,
-        op: Op,
+        op: Box<Op>,
         rights: &Arc<Rights>,
         call: Call,
     ) -> Result<outcome::Result, Refusal> {
         let waits = may_wait(&op);
         let guard = if waits {
-            Some(self.guard(&call, Some(Arc::clone(rights)), required_accesses(&op)))
+            Some(self.guard(&call, Some(Arc::clone(rights)), required_accesses(&*op)))
         } else {
             None
         };

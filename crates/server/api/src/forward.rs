@@ -118,7 +118,8 @@ async fn read_from_peer(
         let half = call.deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
         sleep_until(now + half.map_or(FORWARD_DELAY, |half| half.min(FORWARD_DELAY))).await;
     }
-    ask_peers(peer_reads, request, call).await
+    // Boxed, so that the future of a local read stays small.
+    Box::pin(ask_peers(peer_reads, request, call)).await
 }
 
 /// Another node's response. Retries until a node has one.

@@ -188,13 +188,13 @@ impl Api {
     ) -> Result<outcome::Result, Refusal> {
         machine::validate(&op)?;
         let rights = self.authorize(call, &op).await?;
-        self.propose_allowed(op, &rights, call).await
+        self.propose_allowed(Box::new(op), &rights, call).await
     }
 
     /// Like [`Api::propose`], for a command that was validated, and allowed with these rights.
     pub(crate) async fn propose_allowed(
         &self,
-        mut op: command::Op,
+        mut op: Box<command::Op>,
         rights: &Arc<Rights>,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
@@ -213,7 +213,7 @@ impl Api {
             None => None,
         };
         set_trace_subject(subject);
-        if let command::Op::AbortTransaction(abort) = &mut op {
+        if let command::Op::AbortTransaction(abort) = &mut *op {
             // Only the rate needs `prepared`, and a retry may have another value.
             abort.prepared = false;
         }
@@ -430,7 +430,8 @@ impl Api {
         if self.node.feed().head().index >= index {
             return Ok(());
         }
-        let applied = self.node.outages().guard(needs, self.node.wait_applied(index, deadline));
+        let applied = self.node.wait_applied(index, deadline);
+        let applied = Box::pin(self.node.outages().guard(needs, applied));
         applied.await.flatten().map_err(|refusal| self.refused(refusal))
     }
 

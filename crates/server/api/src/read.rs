@@ -5,7 +5,7 @@ pub(crate) mod large;
 mod restored;
 pub(crate) mod views;
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -188,7 +188,7 @@ impl Api {
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
-        let response = self.read_within_memory(Arc::new(request), call).await?;
+        let response = self.read_within_memory(Arc::new(request), &call).await?;
         Ok(*response.downcast().expect("a request gets a response of its own type"))
     }
 
@@ -196,11 +196,11 @@ impl Api {
     async fn read_within_memory(
         &self,
         request: Arc<dyn AnyRead>,
-        call: Call,
+        call: &Call,
     ) -> Result<AnyResponse, Refusal> {
         let mut memory = None;
         loop {
-            let response = self.read_any(&request, &call).await?;
+            let response = self.read_any(&request, call).await?;
             let bytes = request.response_bytes(&response);
             if memory.is_some() || !call.lacks_memory_for(bytes) {
                 return Ok(response);
@@ -221,7 +221,7 @@ impl Api {
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.
-            let local = self.catch_up(call.deadline, Needs::Leader);
+            let local = pin!(self.catch_up(call.deadline, Needs::Leader));
             let source = forward::find(&*self.peer_reads, &**request, call, local).await;
             if let ReadSource::Peer(response) =
                 source.map_err(|why| self.refused_by_peer(call, why))?

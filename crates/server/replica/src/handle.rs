@@ -55,7 +55,7 @@ impl Handle {
         op: command::Op,
         deadline: Option<Deadline>,
     ) -> impl Future<Output = Result<Outcome, Refusal>> {
-        self.propose_as(None, op, deadline, None)
+        self.propose_as(None, Box::new(op), deadline, None)
     }
 
     /// Proposes a caller's command, here or at the leader, and waits until this node has applied it,
@@ -70,7 +70,7 @@ impl Handle {
     pub async fn propose_as(
         &self,
         caller: Option<(&Rights, Option<IpAddr>)>,
-        op: command::Op,
+        op: Box<command::Op>,
         deadline: Option<Deadline>,
         outline_view: Option<&std::sync::Mutex<Option<View>>>,
     ) -> Result<Outcome, Refusal> {
@@ -86,11 +86,11 @@ impl Handle {
         let sequence = open.sequence;
         let cancellation = open.cancellation.clone();
         let is_identified = !policy(&op).request_id().is_empty();
-        let service = match &op {
+        let service = match &*op {
             command::Op::Register(request) => request.service.clone(),
             _ => String::new(),
         };
-        let command = self.encode(sequence, caller, op);
+        let command = self.encode(sequence, caller, *op);
         let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
         let began = Deadline::now();
         let outcome = match open.call(kind, deadline).await? {

@@ -83,7 +83,7 @@ impl Api {
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
         prepare(&mut op)?;
-        self.propose_allowed(op, rights, call).await
+        self.propose_allowed(Box::new(op), rights, call).await
     }
 }
 

@@ -116,7 +116,7 @@ impl Api {
                 self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await
             };
             let checked = self.node.retry_after_repair(call.deadline, check).await?;
-            match self.propose_allowed(checked, rights, call).await {
+            match self.propose_allowed(Box::new(checked), rights, call).await {
                 Err(why)
                     if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}
                 result => return result,

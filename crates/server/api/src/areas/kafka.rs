@@ -224,7 +224,7 @@ impl Kafka<'_> {
         let call = call.clone();
         let mut proposal = Box::pin(async move {
             let rights = rights?;
-            match api.propose_allowed(op, &rights, &call).await? {
+            match api.propose_allowed(Box::new(op), &rights, &call).await? {
                 outcome::Result::Produce(response) => Ok(response),
                 _ => Err(unexpected_result()),
             }

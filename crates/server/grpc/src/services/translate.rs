@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{TryStreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
 use prost::Message;
 use tonic::{Response, Status};
 
@@ -47,11 +47,11 @@ pub(super) fn change<C: Change + 'static>(
     request: C,
     call: Call,
 ) -> Answer<'_, C::Response> {
-    Box::pin(async move { Ok(Response::new(api.change(request, call).await?)) })
+    Box::pin(api.change(request, call).map(|done| Ok(Response::new(done?))))
 }
 
 pub(super) fn read<R: Read>(api: &Api, request: R, call: Call) -> Answer<'_, R::Response> {
-    Box::pin(async move { Ok(Response::new(api.read(request, call).await?)) })
+    Box::pin(api.read(request, call).map(|done| Ok(Response::new(done?))))
 }
 
 /// Calls a method of [`Api`] for a unary RPC. With `in_parts`, it calls the function with the RPC's name instead.

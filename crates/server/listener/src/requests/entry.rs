@@ -10,6 +10,8 @@ use super::{
 use quorate_api::{AdmittedCall, Api, Arrival, Call, Refusal, Rejection, Ticket};
 
 /// A call that was admitted. Its caller is not yet authenticated.
+///
+/// It is passed in a box, because each future on its way would keep two copies.
 pub(super) struct Entered {
     pub(super) admitted: AdmittedCall,
     pub(super) ticket: Ticket,
@@ -22,7 +24,7 @@ impl Requests {
         &self,
         measured: MeasuredMethod,
         head: CallHead,
-    ) -> (OpenRequest, Result<Entered, Rejection>) {
+    ) -> (OpenRequest, Result<Box<Entered>, Rejection>) {
         let CallHead { principal, connection, timeout, mut options } = head;
         let arrival = Arrival {
             operation: measured.method,
@@ -36,13 +38,16 @@ impl Requests {
             options.parent = None;
         }
         let open = OpenRequest::new(&self.reporters, measured, &options);
-        (open, admitted.map(|(admitted, ticket)| Entered { admitted, ticket, options }))
+        (open, admitted.map(|(admitted, ticket)| Box::new(Entered { admitted, ticket, options })))
     }
 }
 
 impl Entered {
     /// Authenticates the caller. Only the tests of this crate have no `api`.
-    pub(super) async fn authenticate(self, api: Option<&Api>) -> Result<(Call, Ticket), Refusal> {
+    pub(super) async fn authenticate(
+        self: Box<Self>,
+        api: Option<&Api>,
+    ) -> Result<(Call, Ticket), Refusal> {
         let mut call = match api {
             Some(api) => api.authenticate(self.admitted).await?,
             None => self.admitted.authenticate_public().expect("a test's rows are public"),

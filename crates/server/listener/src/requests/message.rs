@@ -154,7 +154,7 @@ impl Requests {
     /// The outer error means that the service has not answered.
     async fn serve_message(
         &self,
-        entered: Entered,
+        entered: Box<Entered>,
         buffers: &Buffers,
         path: &str,
         serve: ServeMessage,
