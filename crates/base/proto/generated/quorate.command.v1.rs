@@ -19,6 +19,9 @@ pub struct Command {
     /// Its caller's JWT, as the receiving node has verified it.
     #[prost(message, optional, tag = "5")]
     pub jwt: ::core::option::Option<JwtIdentity>,
+    /// The feature level that it needs; 0 stands for the first. Only the leader sets it.
+    #[prost(uint32, tag = "6")]
+    pub level: u32,
     /// The operation.
     #[prost(
         oneof = "command::Op",

@@ -41,16 +41,17 @@ fn command(rng: &mut Rng) -> Vec<u8> {
     let mut command = Command::decode(bytes.as_slice()).expect("it was just written");
     if rng.below(16) > 0 {
         command.version = 1;
+        command.level = 0;
     }
     command.encode_to_vec()
 }
 
 /// What a leader would append. Nothing that it admits may stop a machine.
 fn admitted(data: Bytes) -> Payload {
-    let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
-    let is_supported = op.as_ref().and_then(level::level_set_by) <= Some(level::FEATURE_LEVEL);
-    let is_admitted =
-        level::required_level(&data).is_ok_and(|need| !need.sets_level || is_supported);
+    let command = Command::decode(data.clone()).unwrap_or_default();
+    let raised = command.op.as_ref().and_then(level::level_set_by);
+    let needed = level::required_level(&data).map_or(u32::MAX, |need| need.level);
+    let is_admitted = command.level == 0 && needed.max(raised.unwrap_or(0)) <= level::FEATURE_LEVEL;
     if is_admitted { Payload::Command(data) } else { Payload::Noop }
 }
 

@@ -39,7 +39,7 @@ pub use crate::core::command::{
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
     FEATURE_LEVEL, FIRST_LEVEL, RELEASED_LEVEL, RequiredLevel, TEST_LEVEL, UPGRADE_STEPS,
-    UnknownPart, draft_of, required_level,
+    UnknownPart, draft_of, required_level, with_level,
 };
 pub use crate::core::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX as SHORT_KEY_BYTES_MAX};
 pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
@@ -48,6 +48,7 @@ pub use crate::core::rows::applied::Applied;
 pub use crate::core::rows::block::{Block, StoredEvent};
 pub use crate::core::rows::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use crate::core::rows::head::{Counts, Head, KvHead};
+pub use crate::core::rows::head_cache::HeadCache;
 pub use crate::core::rows::history::{
     ChangeCollector, ChangeFilter, ChangeList, ChangePosition, RowList,
 };

@@ -17,7 +17,7 @@ use quorate_replica::{
     Support,
     replica::{Event, Jobs, WalJob},
 };
-use quorate_state_machine::{FEATURE_LEVEL, TEST_LEVEL, required_level};
+use quorate_state_machine::{FEATURE_LEVEL, FIRST_LEVEL, TEST_LEVEL, required_level};
 use quorate_types::{Duration, NodeId, Rng};
 
 const OLD: Support = Support { supported: FEATURE_LEVEL, allowed: FEATURE_LEVEL };
@@ -117,12 +117,15 @@ impl World {
             let WalJob::Append(append) = job else { continue };
             for entry in append.entries.iter().filter(|entry| entry.term == status.term) {
                 let Payload::Command(data) = &entry.payload else { continue };
-                if !required_level(data).is_ok_and(|need| need.level <= level) {
+                let Command { level: recorded, op, .. } = command_of(entry);
+                let recorded = recorded.max(FIRST_LEVEL);
+                let need = required_level(data);
+                if !need.is_ok_and(|need| need.level <= level && need.level == recorded) {
+                    let index = entry.index;
                     let message =
-                        format!("{:?} needs {:?} at {level}", entry.index, required_level(data));
+                        format!("{index:?} needs {need:?} at {level}, and records {recorded}");
                     return Err(Broken::new("command-within-level", message));
                 }
-                let op = command_of(entry).op;
                 let Some(Op::RaiseStateFormat(RaiseStateFormat { state_format })) = op else {
                     continue;
                 };

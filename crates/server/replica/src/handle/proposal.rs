@@ -85,7 +85,7 @@ impl Handle {
         let actor = rights.map(Rights::actor);
         let jwt = rights.and_then(Rights::carried_jwt).cloned();
         let caller_address = encode_caller_address(&op, address.flatten());
-        Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
+        Command { version: 1, actor, jwt, origin, caller_address, level: 0, op: Some(op) }
             .encode_to_vec()
             .into()
     }

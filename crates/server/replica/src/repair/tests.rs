@@ -281,7 +281,7 @@ fn a_member_that_is_older_than_all_bases_gets_a_snapshot_once_a_member_is_intact
     let mut group = Group::of(3);
     group.persist_at(&[110, 190, 190]);
     for (id, member) in &mut group.members {
-        member.restart_damaged([request(15 * id)]);
+        member.restart_damaged([request(30 * id)]);
         member.origin = member.applied();
     }
     group.heals();

@@ -5,6 +5,7 @@
 
 use crate::replica::{Jobs, Replica, state::RoutedCommand};
 use quorate_raft::Input;
+use quorate_state_machine::with_level;
 use quorate_types::{Instant, LogTime};
 
 /// The maximum size of a batch in bytes, because the core accepts or refuses a batch as a whole.
@@ -19,11 +20,11 @@ impl Replica {
         routed: RoutedCommand,
         jobs: &mut Jobs,
     ) {
-        let RoutedCommand { route, term, command } = routed;
+        let RoutedCommand { route, term, command, level } = routed;
         if term != self.batch.term || self.batch.bytes >= BATCH_BYTES {
             self.propose_batch(now, time, jobs);
         }
-        let command = self.shortages.limited(command, &self.raft);
+        let command = with_level(self.shortages.limited(command, &self.raft), level);
         let ticket = self.ticket(route);
         assert!(self.batch.commands.is_empty() || self.batch.term == term, "a batch has one term");
         self.batch.term = term;

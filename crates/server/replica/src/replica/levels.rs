@@ -16,7 +16,7 @@ use quorate_proto::{
     command::v1::{RaiseStateFormat, Reason, Refusal, command::Op},
     refusal,
 };
-use quorate_state_machine::required_level;
+use quorate_state_machine::{FIRST_LEVEL, required_level};
 use quorate_types::{Duration, Instant, LogTime, NodeId, plant};
 
 /// A raise is proposed again after this time, in case it was lost.
@@ -24,7 +24,10 @@ const RAISE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a command may be proposed or forwarded.
 pub(super) enum Admission {
-    Now,
+    /// The command needs this feature level.
+    Now {
+        level: u32,
+    },
     /// The level is not known yet or is being raised, earlier proposals must be sent first, or this
     /// node cannot apply entries.
     Later,
@@ -59,15 +62,20 @@ impl Replica {
         }
     }
 
-    /// The queued calls that may be sent to `leader` now. Refused calls are completed.
-    pub(super) fn admitted(&mut self, leader: NodeId, jobs: &mut Jobs) -> Vec<u64> {
-        let mut queued = self.calls.queued();
+    /// The queued calls that may be sent to `leader` now, each with the feature level that it needs.
+    /// Refused calls are completed.
+    pub(super) fn admitted(&mut self, leader: NodeId, jobs: &mut Jobs) -> Vec<(u64, u32)> {
+        let queued = self.calls.queued();
+        let mut admitted = Vec::with_capacity(queued.len());
         // Until an entry of this term is applied, a new proposal would overtake those that the
         // previous leader has lost.
         let would_overtake = self.calls.has_older(self.status.term);
-        queued.retain(|&sequence| {
+        for sequence in queued {
             let kind = self.calls.call(sequence).map(|call| &call.kind);
-            let Some(CallKind::Propose { command, .. }) = kind else { return true };
+            let Some(CallKind::Propose { command, .. }) = kind else {
+                admitted.push((sequence, FIRST_LEVEL));
+                continue;
+            };
             let admission = if self.is_far_behind && !is_internal(sequence) {
                 let message = "this node is far behind and is catching up; use another node";
                 Admission::Refused(match self.service.outage {
@@ -80,13 +88,12 @@ impl Replica {
                 self.admit(&command.clone(), leader)
             };
             match admission {
-                Admission::Now => return true,
+                Admission::Now { level } => admitted.push((sequence, level)),
                 Admission::Later => {}
                 Admission::Refused(refusal) => self.reply(sequence, Reply::Refused(refusal), jobs),
             }
-            false
-        });
-        queued
+        }
+        admitted
     }
 
     /// Decides on a command for `leader`, which may be this node.
@@ -105,17 +112,18 @@ impl Replica {
                 return invalid(format!("the request has {part}, unknown to node {own_id}"));
             }
         };
+        let admitted = Admission::Now { level: need.level };
         let is_usable = need.level <= self.levels.current();
         plant!(CommandAboveLevelProposed => let is_usable = true);
         let knows_level = if leader == own_id {
             if is_usable {
-                return self.refuse_growth(command).map_or(Admission::Now, Admission::Refused);
+                return self.refuse_growth(command).map_or(admitted, Admission::Refused);
             }
             self.founded && self.lessor.leading()
         } else {
             let leader = self.levels.of(leader);
             if is_usable || leader.is_some_and(|leader| leader.supported >= need.level) {
-                return Admission::Now;
+                return admitted;
             }
             leader.is_some()
         };

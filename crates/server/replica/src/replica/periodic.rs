@@ -12,6 +12,7 @@ use quorate_proto::command::v1::{
     SessionCheckpoint, command,
 };
 use quorate_raft::{Input, RoleKind, TRANSFER_RETRY_INTERVAL};
+use quorate_state_machine::{required_level, with_level};
 use quorate_types::{Duration, Instant, LogTime};
 
 /// The interval for renewing a parked waiter's session; well below the session's TTL.
@@ -204,9 +205,14 @@ impl Replica {
         op: command::Op,
         jobs: &mut Jobs,
     ) {
-        let command = Command { version: 1, op: Some(op), ..Default::default() };
+        let command = Command { version: 1, op: Some(op), ..Default::default() }.encode_to_vec();
+        let need = required_level(&command).expect("a node knows its own commands");
+        if need.level > self.levels.current() {
+            // Its entry would stop every member.
+            return;
+        }
         let ticket = self.ticket(Route::Own);
-        let commands = vec![(ticket, command.encode_to_vec().into())];
+        let commands = vec![(ticket, with_level(command.into(), need.level))];
         let expected_term = Some(self.status.term);
         self.step(now, Input::Propose { time, expected_term, commands }, jobs);
     }

@@ -71,7 +71,7 @@ impl Replica {
         let term = self.status.term;
         let mut inputs = Vec::new();
         let mut renewals = Vec::new();
-        for sequence in self.admitted(own_id, jobs) {
+        for (sequence, level) in self.admitted(own_id, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             let kind = call.kind.clone();
             let sent = Sent { slot: call.slot, leader: own_id, kind: kind.sent() };
@@ -80,7 +80,7 @@ impl Replica {
             let route = Route::Local { sequence };
             match kind {
                 CallKind::Propose { command, .. } => {
-                    self.collect(now, time, RoutedCommand { route, term, command }, jobs)
+                    self.collect(now, time, RoutedCommand { route, term, command, level }, jobs)
                 }
                 CallKind::Read => inputs.push(Input::Read { ticket: self.ticket(route) }),
                 CallKind::Renew { session } => renewals.push((session, route)),
@@ -127,7 +127,7 @@ impl Replica {
         let term = self.status.term;
         let mut batch = ForwardRequest::default();
         let mut bytes = 0;
-        for sequence in self.admitted(leader, jobs) {
+        for (sequence, _) in self.admitted(leader, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             bytes += call.bytes();
             if bytes > FORWARD_BYTES_MAX {
@@ -181,8 +181,9 @@ impl Replica {
             let route = Route::Remote { from, sequence, term };
             // If this node does not lead in this term, the core rejects the request below.
             let leads = self.status.role == RoleKind::Leader && self.status.term == term;
-            match leads.then(|| self.admit(&command, self.config.raft.id)) {
-                None | Some(Admission::Now) => {}
+            let level = match leads.then(|| self.admit(&command, self.config.raft.id)) {
+                None => 0,
+                Some(Admission::Now { level }) => level,
                 Some(Admission::Later) => {
                     self.reroute_after_leader_loss(now, route, jobs);
                     continue;
@@ -191,8 +192,8 @@ impl Replica {
                     self.refuse(route, refusal, jobs);
                     continue;
                 }
-            }
-            self.collect(now, time, RoutedCommand { route, term, command }, jobs);
+            };
+            self.collect(now, time, RoutedCommand { route, term, command, level }, jobs);
         }
         let term = Term::ZERO;
         for ReadIndex { sequence, term: theirs } in request.reads {

@@ -268,4 +268,6 @@ pub(super) struct RoutedCommand {
     /// The term in which this node is expected to lead.
     pub(super) term: Term,
     pub(super) command: bytes::Bytes,
+    /// The feature level that the command needs.
+    pub(super) level: u32,
 }

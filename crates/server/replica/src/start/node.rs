@@ -46,7 +46,7 @@ use quorate_metrics::Metrics;
 use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};
 use quorate_raft::{Append, Config, HardMark, LogMark, LogStart, Restored};
 use quorate_runtime::Clock;
-use quorate_state_machine::{Head, Machine, MachineConfig};
+use quorate_state_machine::{Head, HeadCache, Machine, MachineConfig};
 use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
 use quorate_types::{Instant, NodeId};
 
@@ -207,6 +207,7 @@ fn share(
     let feed = Feed::new(feed_head(machine.head()));
     let boot = quorate_runtime::seed();
     Arc::new(NodeShared {
+        heads: HeadCache::default(),
         directory,
         data: Arc::new(data),
         log: wal.reader(),

@@ -23,7 +23,7 @@ use quorate_metrics::Metrics;
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Problem, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_runtime::Clock;
-use quorate_state_machine::{ApplyFailure, View};
+use quorate_state_machine::{ApplyFailure, HeadCache, View};
 use quorate_storage::{DataDir, LoadedState, LogReader};
 use quorate_store::Store;
 use quorate_types::{Instant, LogIndex, LogTime, NodeId, Term, lock};
@@ -136,6 +136,7 @@ pub(crate) struct NodeShared {
     pub(crate) last_sync_ns: AtomicU64,
     /// The state's store.
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
+    pub(crate) heads: HeadCache,
     /// Whether this follower redirects writers to other nodes until it has caught up.
     pub(crate) is_far_behind: AtomicBool,
     /// The entry at which the applier has stopped.
@@ -257,7 +258,7 @@ impl NodeShared {
 
     /// The current state of this node.
     pub(crate) fn view(&self) -> View {
-        View::new(self.store.load().snapshot())
+        View::sharing(self.store.load().snapshot(), self.heads.clone())
     }
 
     /// The leader that this node knows.

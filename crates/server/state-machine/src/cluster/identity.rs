@@ -39,6 +39,7 @@ fn restored_from_key() -> Key {
 /// and members. The source of the state stays on record.
 pub(crate) fn disown(buffer: &mut WriteBuffer<'_>, restored_from: &str) -> Result<(), StoreError> {
     buffer.delete(id_key());
+    buffer.salt = None;
     buffer.delete(roster_key());
     buffer.put(restored_from_key(), restored_from.as_bytes().to_vec());
     let range = KeyRange::prefix(&keyspace::current_key(Keyspace::Members, b""));
@@ -86,6 +87,7 @@ impl Command for FoundCluster {
             return Err(refusal(Reason::WrongIdentity, message).with("cluster_id", known).into());
         }
         buffer.put(id_key(), id.to_string().into_bytes());
+        buffer.salt = None;
         for member in &self.members {
             save(buffer, member)?;
         }
@@ -217,8 +219,13 @@ pub(crate) fn id(reader: &dyn Reader) -> Result<Option<ClusterId>, StoreError> {
 }
 
 /// A number that differs from cluster to cluster; 0 before the founding.
-pub(crate) fn salt(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
-    Ok(buffer.get(&id_key())?.map_or(0, |id| xxh3_64(&id)))
+pub(crate) fn salt(buffer: &mut WriteBuffer<'_>) -> Result<u64, StoreError> {
+    if let Some(salt) = buffer.salt {
+        return Ok(salt);
+    }
+    let salt = buffer.get(&id_key())?.map_or(0, |id| xxh3_64(&id));
+    buffer.salt = Some(salt);
+    Ok(salt)
 }
 
 impl View {

@@ -140,15 +140,19 @@ pub(crate) fn done(response: impl Into<Outcome>) -> Result<Option<Outcome>, Erro
 /// # Errors
 /// The refusal of the request.
 pub fn validate(op: &Op) -> Result<(), Refusal> {
+    validated_id(op).map(drop)
+}
+
+/// As [`validate`], and returns the command's request id if it has one.
+pub(crate) fn validated_id(op: &Op) -> Result<Option<RequestId>, Refusal> {
     let is_batch = matches!(op, Op::Produce(_));
     let bytes_max = if is_batch { BATCH_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
     check_size("the request", op.encoded_len(), bytes_max)?;
     let command = of(op);
-    let request_id = command.policy().request_id();
-    if !request_id.is_empty() {
-        RequestId::parse(request_id)?;
-    }
-    command.check()
+    let text = command.policy().request_id();
+    let id = if text.is_empty() { None } else { Some(RequestId::parse(text)?) };
+    command.check()?;
+    Ok(id)
 }
 
 /// The field `caller_address` of a command. Only commands that may be audited carry one.

@@ -1,14 +1,18 @@
 //! Feature levels: which level a command needs (decision 26).
 //!
 //! `levels.txt` is the only list of what each level introduced. Commands are checked in their encoded
-//! form, because decoding drops unknown fields. The leader and the state machine use the same check,
-//! so a command that a leader admits stops no node that supports the cluster's level.
+//! form, because decoding drops unknown fields. The leader does that once, and records the level in
+//! the entry. The state machine only compares that number.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use prost::encoding::{WireType, decode_key, decode_varint};
+use bytes::Bytes;
+use prost::{
+    Message as _,
+    encoding::{WireType, decode_key, decode_varint},
+};
 
-use quorate_proto::command::v1::command::Op;
+use quorate_proto::command::v1::{Command, command::Op};
 
 /// The newest feature level that this program supports. The level is also the format of the state.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -18,7 +22,7 @@ pub const RELEASED_LEVEL: u32 = 2;
 
 /// The draft of each level from [`FIRST_LEVEL`] on. Each change of an unreleased level takes the next number, and a
 /// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
-const DRAFTS: [u32; (FEATURE_LEVEL - FIRST_LEVEL + 1) as usize] = [20];
+const DRAFTS: [u32; (FEATURE_LEVEL - FIRST_LEVEL + 1) as usize] = [21];
 
 /// The lowest level that this program applies. Data of level 2 comes along only by a backup.
 pub const FIRST_LEVEL: u32 = 3;
@@ -48,9 +52,7 @@ pub struct RequiredLevel {
     pub level: u32,
     /// The name of the first command, field or enum value with that level.
     pub feature: &'static str,
-    /// The level of the command itself, without its fields.
-    pub(crate) op_level: u32,
-    /// Whether the command sets the level, which only the leader may decide.
+    /// Whether the command sets the cluster's level or states its own, which only the leader may decide.
     pub sets_level: bool,
 }
 
@@ -79,7 +81,7 @@ pub enum UnknownPart {
     /// A version of the command format.
     #[error("version {0} of commands")]
     Version(u64),
-    /// A feature level that the command sets.
+    /// A feature level that the command needs or sets.
     #[error("feature level {0}")]
     Level(u32),
 }
@@ -90,6 +92,18 @@ pub enum UnknownPart {
 /// The first part that this program does not know, such as `field 9 of kv.v1.PutRequest`.
 pub fn required_level(command: &[u8]) -> Result<RequiredLevel, UnknownPart> {
     FEATURES.required_level(command)
+}
+
+/// The entry for an encoded command that needs this level. The first level is not recorded, so most
+/// commands are not copied.
+#[must_use]
+pub fn with_level(command: Bytes, level: u32) -> Bytes {
+    if level <= FIRST_LEVEL {
+        return command;
+    }
+    // Protobuf merges concatenated messages.
+    let field = Command { level, ..Command::default() }.encode_to_vec();
+    [&command[..], &field].concat().into()
 }
 
 /// The level that a command of a leader sets, if any.
@@ -242,8 +256,8 @@ impl Features {
                 if member.name == "version" && size > 1 {
                     return Err(UnknownPart::Version(size));
                 }
-                need.op_level = need.op_level.max(member.level);
-                need.sets_level |= matches!(member.name, "found_cluster" | "raise_state_format");
+                need.sets_level |=
+                    matches!(member.name, "level" | "found_cluster" | "raise_state_format");
             }
             if let Some(child) = member.child {
                 self.walk(&self.0[child], content, depth + 1, need)?;

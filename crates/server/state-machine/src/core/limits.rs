@@ -1,6 +1,6 @@
 //! Limits of requests, and the checks of fields that several commands have.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use crate::core::error::invalid;
 use quorate_proto::{
@@ -47,7 +47,7 @@ const METADATA_ENTRIES_MAX: usize = 64;
 const METADATA_BYTES_MAX: usize = 16 * 1024;
 
 /// Checks the length of a key.
-pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_key(what: impl fmt::Display, key: &[u8]) -> Result<(), Refusal> {
     match key.len() {
         0 => Err(invalid(format!("the {what} is empty"))),
         bytes if bytes > NAMED_KEY_BYTES_MAX => Err(invalid(format!(
@@ -61,8 +61,8 @@ pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
 pub(crate) fn check_range(what: &str, start: &[u8], end: &[u8]) -> Result<(), Refusal> {
     // The next page starts at the last key with a zero byte, also after the longest key.
     let last = start.strip_suffix(&[0]).filter(|last| !end.is_empty() && !last.is_empty());
-    check_key(&format!("{what}'s key"), last.unwrap_or(start))?;
-    if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end) }
+    check_key(format_args!("{what}'s key"), last.unwrap_or(start))?;
+    if end.is_empty() { Ok(()) } else { check_key(format_args!("{what}'s end"), end) }
 }
 
 /// Checks the sizes of a key and of its new value.

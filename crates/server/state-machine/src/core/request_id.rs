@@ -1,6 +1,6 @@
 //! Request ids, by which retries are deduplicated.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use uuid::Uuid;
 
@@ -66,6 +66,17 @@ impl RequestId {
     }
 }
 
+impl fmt::Display for RequestId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Uuid(uuid) => uuid.fmt(f),
+            Self::Sequence { session, sequence, low_water } => {
+                write!(f, "{}:{sequence}:{low_water}", session.value())
+            }
+        }
+    }
+}
+
 /// Checks the id of a request that opens or closes a session: it cannot be a number in the sequence
 /// of that session.
 pub(crate) fn check_is_uuid(request_id: &str) -> Result<(), Refusal> {
@@ -78,7 +89,7 @@ pub(crate) fn check_is_uuid(request_id: &str) -> Result<(), Refusal> {
 }
 
 /// The refusal for a request id that belongs to a different request.
-pub(crate) fn reused(request_id: &str) -> Refusal {
+pub(crate) fn reused(request_id: impl fmt::Display) -> Refusal {
     let message = "request_id was already used for a different request: generate a new id";
     refusal(Reason::RequestIdReused, message).with("request_id", request_id)
 }
@@ -105,14 +116,23 @@ impl RequestKey {
     }
 }
 
-/// The numbers under which UUIDs are remembered (`dedup.rs`), in memory.
+/// What decides when a block of requests is forgotten.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockSummary {
+    pub(crate) number: u64,
+    pub(crate) requests: u64,
+    /// When its newest request was remembered.
+    pub(crate) time: LogTime,
+}
+
+/// The numbers of the blocks in which UUIDs are remembered (`dedup/blocks.rs`), in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     /// Sorted chunks, each by a lower bound of its keys. UUIDv7s ascend, so they would leave the
     /// nodes of a plain tree half empty.
     chunks: BTreeMap<RequestKey, Vec<(RequestKey, u64)>>,
-    /// For each window, the number last found to be the oldest, and when it was remembered.
-    pub(crate) oldest: BTreeMap<u32, (u64, LogTime)>,
+    /// For each window, the block that was last found to be the oldest, unless it has changed since.
+    pub(crate) oldest: BTreeMap<u32, BlockSummary>,
 }
 
 impl Requests {

@@ -39,7 +39,7 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// The result of a write of keys is an outline above this size, in bytes.
     pub outline_above: usize,
-    /// How many requests with a UUID are remembered at most.
+    /// Beyond so many requests with a UUID, the oldest blocks of them are forgotten early.
     pub remembered_requests: u64,
     /// How many finished decisions of transactions are kept at most, besides those of namespaces.
     pub kept_decisions: u64,

@@ -58,11 +58,10 @@ pub(super) fn keeps(
 pub(crate) fn admit_sequence(
     buffer: &WriteBuffer<'_>,
     op: &Op,
-    request_id: &str,
+    id: RequestId,
 ) -> Result<bool, Error> {
     if !buffer.has_freed
-        && request_id.contains(':')
-        && let Ok(RequestId::Sequence { sequence, low_water, .. }) = RequestId::parse(request_id)
+        && let RequestId::Sequence { sequence, low_water, .. } = id
         && sequence - low_water >= ALWAYS_OPEN_SEQUENCES
         && let Some((name, row)) = home(buffer)?.filter(|(_, row)| row.free_bytes() == 0)
     {

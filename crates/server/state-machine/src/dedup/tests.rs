@@ -3,8 +3,8 @@
 use uuid::Uuid;
 
 use crate::{
-    RequestId,
-    core::{Key, Table},
+    MachineConfig, RequestId,
+    core::{Key, Table, rows::head},
     dedup::REQUEST_WINDOW,
     testing::{Harness, range},
 };
@@ -44,9 +44,9 @@ pub(super) fn value(harness: &Harness) -> String {
     String::from_utf8(kv.value.to_vec()).unwrap()
 }
 
-fn remembered(harness: &Harness) -> usize {
-    let range = Key::of(Table::Request).prefix();
-    harness.store.rows().keys().filter(|key| range.contains(key)).count()
+fn remembered(harness: &Harness) -> u64 {
+    harness.view().recount().unwrap();
+    head::load(&*harness.store).unwrap().1.request_count
 }
 
 #[test]
@@ -84,25 +84,38 @@ fn a_refused_request_may_be_tried_again() {
 }
 
 #[test]
-fn requests_are_forgotten_behind_the_window_a_few_at_a_time() {
+fn requests_are_forgotten_behind_the_window_a_block_at_a_time() {
     let mut harness = Harness::new();
-    for number in 1..=20 {
+    for number in 1..=100 {
         harness.outcome(put("1", &uuid(number)));
     }
-    let window = u64::try_from(REQUEST_WINDOW.as_millis()).unwrap();
-    harness.now_ms += window;
-    harness.outcome(put("1", &uuid(21)));
-    assert_eq!(remembered(&harness), 21, "the window's last moment counts");
+    let blocks = rows(&harness, Table::Request);
+    assert!((3..10).contains(&blocks), "{blocks} blocks");
+    harness.now_ms += u64::try_from(REQUEST_WINDOW.as_millis()).unwrap();
+    harness.outcome(put("1", &uuid(101)));
+    assert_eq!(remembered(&harness), 101, "the window's last moment counts");
     harness.now_ms += 1;
-    harness.outcome(put("1", &uuid(22)));
-    assert_eq!(remembered(&harness), 22 - 4);
-    for number in 23..40 {
+    harness.outcome(put("1", &uuid(102)));
+    assert_eq!(rows(&harness, Table::Request), blocks - 1);
+    for number in 103..106 {
         harness.outcome(put("1", &uuid(number)));
     }
-    assert_eq!(remembered(&harness), 39 - 20);
-    let before = harness.machine.head().kv.revision.value();
-    assert_eq!(revision(&harness.outcome(put("1", &uuid(1)))), before + 1, "it runs again");
-    assert_eq!(revision(&harness.outcome(put("1", &uuid(30)))), 30, "it does not");
+    assert_eq!(rows(&harness, Table::Request), 1, "a block stays as long as its newest request");
+    assert_eq!(revision(&harness.outcome(put("1", &uuid(1)))), 106, "it runs again");
+    assert_eq!(revision(&harness.outcome(put("1", &uuid(101)))), 101, "it does not");
+}
+
+#[test]
+fn the_newest_requests_up_to_the_limit_are_always_remembered_and_at_most_a_block_more() {
+    const LIMIT: u64 = 200;
+    let config = MachineConfig { remembered_requests: LIMIT, ..MachineConfig::default() };
+    let mut harness = Harness::with(config);
+    for number in 1..=LIMIT * 3 {
+        harness.outcome(put("1", &uuid(number.into())));
+        let oldest = number.saturating_sub(LIMIT) + 1;
+        assert_eq!(revision(&harness.outcome(put("1", &uuid(oldest.into())))), oldest);
+        assert!(remembered(&harness) < LIMIT + 32);
+    }
 }
 
 #[test]

@@ -2,13 +2,13 @@
 //!
 //! The windows share one limit. Once it is reached, only a window above its share forgets early:
 //! half of the limit for window 0, and the other half divided among the rest. So one tenant's
-//! requests never push out another's. The rows of a window are numbered, with the window in the
+//! requests never push out another's. The blocks of a window are numbered, with the window in the
 //! highest bits.
 
 use crate::core::{Key, Table, WriteBuffer, decode, rows::tables::last_number};
 use quorate_store::StoreError;
 
-/// The bits of a request's number that count within its window.
+/// The bits of a block's number that count within its window.
 const SEQUENCE_BITS: u32 = 48;
 
 /// The extent of a window. That of window 0 is among the counters of the head.
@@ -16,12 +16,13 @@ const SEQUENCE_BITS: u32 = 48;
 pub(super) struct Window {
     #[prost(uint32, tag = "1")]
     pub(super) id: u32,
-    /// The sequence of the oldest request that may be remembered.
+    /// The sequence of the oldest block that may exist.
     #[prost(uint64, tag = "2")]
     pub(super) first: u64,
     /// The sequence for the next one.
     #[prost(uint64, tag = "3")]
     pub(super) next: u64,
+    /// How many requests its blocks have.
     #[prost(uint64, tag = "4")]
     pub(super) count: u64,
     /// The size of the window's outcomes, in bytes; not kept for window 0.
@@ -34,6 +35,11 @@ pub(super) struct Window {
 
 fn key(id: u32) -> Key {
     Key::of(Table::RequestWindow).u64(id.into())
+}
+
+/// The id of the window that has the block with this number.
+pub(super) const fn id_of(number: u64) -> u32 {
+    (number >> SEQUENCE_BITS) as u32
 }
 
 impl Window {
@@ -50,9 +56,9 @@ impl Window {
         })
     }
 
-    /// The window of a request's number.
+    /// The window of a block's number.
     pub(super) fn of(buffer: &WriteBuffer<'_>, number: u64) -> Result<Self, StoreError> {
-        Self::load(buffer, (number >> SEQUENCE_BITS) as u32)
+        Self::load(buffer, id_of(number))
     }
 
     /// The window after `id`, in a circle.
@@ -99,12 +105,12 @@ impl Window {
         }
     }
 
-    /// Whether the window must forget a request although that is not old.
-    pub(super) fn is_over_share(&self, buffer: &WriteBuffer<'_>) -> bool {
+    /// Whether the window must forget so many requests although they are not old.
+    pub(super) fn is_over_share(&self, buffer: &WriteBuffer<'_>, by: u64) -> bool {
         let limit = buffer.config.remembered_requests;
         let counters = &buffer.counters;
         let sharers = if self.id == 0 { 1 } else { counters.request_windows.max(1) };
-        counters.request_count > limit && self.count > limit / 2 / sharers
+        counters.request_count >= limit + by && self.count >= limit / 2 / sharers + by
     }
 }
 

@@ -132,7 +132,7 @@ fn visit(
                 Table::Role => list_role(row, value)?,
                 Table::Request | Table::Sequence => {
                     let unwanted = |outcome: &Outcome| outcome_names(outcome, &row.stream);
-                    row.next_key = dedup::drop_outcome(buffer, (key, value), until, &unwanted)?;
+                    row.next_key = dedup::drop_outcomes(buffer, &key, value, until, &unwanted)?;
                 }
                 _ if !contains(&value, &row.stream) => {}
                 Table::Decision => {

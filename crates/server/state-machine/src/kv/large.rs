@@ -14,7 +14,6 @@ use crate::core::{
     budget::{Budget, ReleaseBudget},
     done, invalid,
     rows::{
-        head,
         keyspace::{self, ChangeId, Current},
         pending::{Deletion, Pending},
     },
@@ -307,7 +306,7 @@ impl Scans {
 impl View {
     /// `kv.v1.KvService/GetWriteLimits`.
     pub fn write_limits(&self) -> Result<GetWriteLimitsResponse, StoreError> {
-        let counters = head::load(self.reader().as_ref())?.1;
+        let counters = self.counters()?;
         let limits = counters.write_limits.unwrap_or(WRITE_LIMITS);
         Ok(GetWriteLimitsResponse { limits: Some(limits) })
     }

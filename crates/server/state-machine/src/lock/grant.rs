@@ -11,7 +11,9 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    core::{Fields, Keyspace, TimerKind, WriteBuffer, duration, miscounted, text},
+    core::{
+        Fields, Keyspace, TimerKind, WriteBuffer, duration, miscounted, request_id::RequestId, text,
+    },
     dedup, session,
 };
 use quorate_proto::{
@@ -126,14 +128,9 @@ fn grant_to_waiter(buffer: &mut WriteBuffer<'_>, next: HeadWaiter) -> Result<u64
     }
     let caller = waiter.caller.clone();
     let granted = grant(buffer, &slot.name, waiter, ttl)?;
-    if !caller.request_id.is_empty() {
+    if let Ok(id) = RequestId::parse(&caller.request_id) {
         let outcome = granted.clone().into();
-        dedup::remember(
-            buffer,
-            (caller.requester, &caller.request_id),
-            caller.fingerprint,
-            &outcome,
-        )?;
+        dedup::remember(buffer, caller.requester, id, caller.fingerprint, &outcome)?;
     }
     plant!(WaiterWokenTwice => complete(buffer, &caller, granted.clone()));
     let token = granted.fencing_token;

@@ -13,7 +13,7 @@ use crate::{
     auth::counting,
     core::{
         Command, Error, QuotaCheck, Rate, Record, WriteBuffer, catch_refusal,
-        command::{self, COMMAND_VERSION, validate},
+        command::{self, COMMAND_VERSION, validated_id},
         invalid,
         level::{self, FIRST_LEVEL, UnknownPart},
         request_id::Requests,
@@ -137,7 +137,7 @@ impl Machine {
         if !self.is_loaded {
             let timer = first_timer(self.store.as_ref(), LogTime::ZERO)?;
             self.next_timer = timer.map(|timer| timer.deadline);
-            self.requests = dedup::load(self.store.as_ref())?;
+            self.requests = dedup::blocks::load(self.store.as_ref())?;
             self.callers = Callers::new(self.config.rights_cache_bytes);
             self.is_loaded = true;
         }
@@ -399,18 +399,17 @@ fn apply_command(
     callers: &mut Callers,
     data: &Bytes,
 ) -> Result<(), ApplyError> {
-    let command = match v1::Command::decode(data.clone()) {
-        Ok(command) => command,
-        Err(error) => {
-            tracing::error!(index = %buffer.index, %error, "malformed command skipped");
-            return Ok(());
-        }
-    };
+    // A command is large, so it is decoded in place and never moved.
+    let mut command = v1::Command::default();
+    if let Err(error) = command.merge(data.clone()) {
+        tracing::error!(index = %buffer.index, %error, "malformed command skipped");
+        return Ok(());
+    }
     let origin = command.origin.unwrap_or_default();
-    let op = supported_op(buffer, data, command.op);
-    plant!(UnknownCommandSkipped => let op = op.or(Ok(None)));
-    let op =
-        op.map_err(|part| ApplyError::Unknown { index: buffer.index, part: part.to_string() })?;
+    let known = check_known(buffer, &command, data);
+    let op = command.op.as_ref().filter(|_| known.is_ok());
+    plant!(UnknownCommandSkipped => let known = known.or(Ok::<_, UnknownPart>(())));
+    known.map_err(|part| ApplyError::Unknown { index: buffer.index, part: part.to_string() })?;
     let decision = match op {
         _ if command.version != COMMAND_VERSION => {
             Err(invalid(format!("unknown command version {}", command.version)))
@@ -421,7 +420,7 @@ fn apply_command(
             let rights = command.actor.map(|actor| callers.rights(buffer, actor, jwt));
             buffer.rights = rights.transpose()?;
             buffer.caller_address = command::decode_caller_address(&command.caller_address);
-            let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
+            let decision = catch_refusal(decide(buffer, callers, &origin, op))?;
             buffer.rights = None;
             buffer.caller_address = None;
             decision
@@ -439,19 +438,28 @@ fn apply_command(
     Ok(())
 }
 
-/// The operation, unless it is above the state's level. Fails with what this program does not know.
-fn supported_op(
+/// Fails with what this program does not know of a command.
+///
+/// # Panics
+/// If the command is above the cluster's level: other members may not know it.
+fn check_known(
     buffer: &WriteBuffer<'_>,
+    command: &v1::Command,
     data: &[u8],
-    op: Option<Op>,
-) -> Result<Option<Op>, UnknownPart> {
-    let raised = op.as_ref().and_then(level::level_set_by);
-    if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
+) -> Result<(), UnknownPart> {
+    let raised = command.op.as_ref().and_then(level::level_set_by);
+    let level = command.level.max(raised.unwrap_or(0));
+    if level > buffer.config.supported_level {
         return Err(UnknownPart::Level(level));
     }
-    let need = level::required_level(data)?;
-    let state_level = buffer.counters.format.max(FIRST_LEVEL);
-    Ok(if need.op_level <= state_level { op } else { None })
+    if command.op.is_none() || command.version != COMMAND_VERSION {
+        // Only the encoded form shows what the decoder has dropped.
+        level::required_level(data)?;
+    }
+    let needed = command.level;
+    let current = buffer.counters.format.max(FIRST_LEVEL);
+    assert!(needed <= current, "it needs feature level {needed}, but the cluster has {current}");
+    Ok(())
 }
 
 /// Executes a command, or repeats the response if it was executed before. There is no outcome yet
@@ -462,7 +470,7 @@ fn decide(
     call: &Origin,
     op: &Op,
 ) -> Result<Option<Outcome>, Error> {
-    validate(op)?;
+    let request_id = validated_id(op)?;
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
         let decision = caller::authorize_query(buffer, callers, commit)
@@ -483,12 +491,9 @@ fn decide(
             buffer.begin();
         }
     }
+    let Some(request_id) = request_id else { return execute(buffer, call, op) };
     let command = command::of(op);
-    let request_id = command.policy().request_id();
-    if request_id.is_empty() {
-        return execute(buffer, call, op);
-    }
-    let fingerprint = dedup::fingerprint(command);
+    let fingerprint = command.fingerprint();
     let recalled = dedup::lookup(buffer, request_id, fingerprint)?;
     if recalled.is_none()
         && !command.is_self_deduplicating()
@@ -504,7 +509,7 @@ fn decide(
     if let Some(outcome) = &outcome
         && dedup::quota::admit_sequence(buffer, op, request_id)?
     {
-        dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
+        dedup::remember(buffer, buffer.requester(), request_id, fingerprint, outcome)?;
     }
     Ok(outcome)
 }

@@ -106,10 +106,11 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
     let format = Format { level: FIRST_LEVEL, draft: draft_of(FIRST_LEVEL) };
     let head_row = [head_row, &format.encode_to_vec()].concat();
     store.commit(Batch { rows: vec![(head::key(), Some(head_row.into()))] })?;
+    wrap_requests(store)?;
 
     let config = MachineConfig::default();
     let (head, counters) = head::load(store)?;
-    let start = RunStart { head, counters, requests: dedup::load(store)? };
+    let start = RunStart { head, counters, requests: dedup::blocks::load(store)? };
     let mut buffer = WriteBuffer::new(store, &config, &Areas, start);
     buffer.begin();
     // This step comes first, because it decides which changes of the others count against a quota.
@@ -129,6 +130,17 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
     let finished = buffer.finish();
     store.commit_changes(finished.batch)?;
     Ok(finished.applied.head)
+}
+
+/// Release 0.2 had a row for each remembered request. Each becomes a block with the same number.
+fn wrap_requests(store: &dyn Store) -> Result<(), StoreError> {
+    let range = Key::of(Table::Request).prefix();
+    let mut rows = Vec::new();
+    for row in store.scan(&range.start, range.end.as_deref()) {
+        let (key, request) = row?;
+        rows.push((key, Some(dedup::blocks::of_one(&request))));
+    }
+    store.commit(Batch { rows })
 }
 
 fn rows_of(buffer: &WriteBuffer<'_>, table: Table) -> Result<Vec<Row>, StoreError> {

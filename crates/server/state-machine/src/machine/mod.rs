@@ -4,6 +4,8 @@ mod apply;
 pub(crate) mod authorize;
 mod caller;
 pub(crate) mod convert;
+#[cfg(test)]
+mod cost_tests;
 mod failure;
 #[cfg(test)]
 mod handle_tests;

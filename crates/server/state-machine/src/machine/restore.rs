@@ -94,7 +94,7 @@ pub fn restore_with(
 ) -> Result<Head, StoreError> {
     let (head, counters) = head::load(store)?;
     let config = MachineConfig::default();
-    let requests = dedup::load(store)?;
+    let requests = dedup::blocks::load(store)?;
     let mut buffer =
         WriteBuffer::new(store, &config, &Areas, RunStart { head, counters, requests });
     buffer.begin();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::{
     core::{
-        Error, Rights, View, WriteBuffer, catch_refusal, command, rows::write_buffer::RunStart,
-        settings::MachineConfig,
+        Error, Rights, View, WriteBuffer, catch_refusal, command, request_id::RequestId,
+        rows::write_buffer::RunStart, settings::MachineConfig,
     },
     dedup,
     machine::{failure, reports::Areas},
@@ -42,12 +42,9 @@ impl View {
     pub fn recall(&self, op: &Op, rights: Arc<Rights>) -> Result<Option<Outcome>, StoreError> {
         let config = MachineConfig::default();
         let command = command::of(op);
-        let request_id = command.policy().request_id();
-        if request_id.is_empty() {
-            return Ok(None);
-        }
+        let Ok(id) = RequestId::parse(command.policy().request_id()) else { return Ok(None) };
         let mut buffer = self.trial_buffer(&config, rights, LogTime::ZERO)?;
-        let found = dedup::search(&mut buffer, request_id, dedup::fingerprint(command));
+        let found = dedup::search(&mut buffer, id, command.fingerprint());
         Ok(catch_refusal(found)?.unwrap_or_default())
     }
 

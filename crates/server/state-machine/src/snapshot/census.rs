@@ -4,10 +4,7 @@ use crate::{
     Keyspace, View,
     core::{
         Key, Table,
-        rows::{
-            head::{self, Counts},
-            read, write_buffer,
-        },
+        rows::{head::Counts, read, write_buffer},
     },
     event::stream::StreamRow,
 };
@@ -38,7 +35,7 @@ pub struct Census {
 impl View {
     /// The numbers of keys, sessions and locks. Reads one row.
     pub fn counts(&self) -> Result<Counts, StoreError> {
-        Ok(head::load(self.reader().as_ref())?.1.counts)
+        Ok(self.counters()?.counts)
     }
 
     /// Counts the content of the state. Reads every row.

@@ -34,7 +34,7 @@ impl View {
         recount.counters(&counters)?;
         recount.streams()?;
         recount.leases()?;
-        dedup::recount(&recount, &counters)?;
+        dedup::blocks::recount(&recount, &counters)?;
         group::recount(&recount, head.position)?;
         kafka::recount(&recount)?;
         kafka::recount_offsets(&recount)?;
@@ -54,7 +54,6 @@ impl Recount<'_> {
         let Counters {
             counts: Counts { keys, sessions, locks },
             decisions,
-            request_count,
             ended_sessions,
             deleted_groups,
             groups,
@@ -63,7 +62,8 @@ impl Recount<'_> {
             roles,
             namespaces,
             counting_namespaces,
-            // `dedup::recount` has these.
+            // `dedup::blocks::recount` has these.
+            request_count: _,
             request_bytes: _,
             namespace_requests: _,
             request_windows: _,
@@ -97,7 +97,6 @@ impl Recount<'_> {
         for (stored, table) in [
             (sessions, Table::Session),
             (decisions.next - decisions.first, Table::FinishedDecision),
-            (request_count, Table::Request),
             (ended_sessions, Table::EndedSession),
             (deleted_groups, Table::GroupSweep),
             (groups, Table::Group),

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
-
 use super::*;
 use crate::{
     ApplyError, Machine, MachineConfig,
@@ -60,31 +58,38 @@ fn commands_fields_values_and_limits_each_have_their_level() {
 }
 
 #[test]
-fn a_committed_command_or_field_that_is_unknown_stops_the_machine() {
+fn a_committed_command_or_level_that_is_unknown_stops_the_machine() {
     for (data, part) in [
-        (UNKNOWN_COMMAND, "field 2047 of command.v1.Command"),
-        (PUT_WITH_UNKNOWN_FIELD, "field 2047 of kv.v1.PutRequest"),
-        (b"\x08\x02", "version 2 of commands"),
+        (UNKNOWN_COMMAND.into(), "field 2047 of command.v1.Command"),
+        (with_level(PUT_WITH_UNKNOWN_FIELD.into(), 8), "feature level 8"),
+        (Bytes::from_static(b"\x08\x02"), "version 2 of commands"),
     ] {
         let mut h = Harness::new();
         h.apply(raise(FEATURE_LEVEL));
         let before = h.store.rows();
-        let error = h.try_apply(Payload::Command(data.into())).unwrap_err().to_string();
+        let error = h.try_apply(Payload::Command(data)).unwrap_err().to_string();
         assert!(error.starts_with(&format!("entry 2 has {part}")), "{error}");
         assert_eq!(h.store.rows(), before);
     }
 }
 
 #[test]
-fn a_command_above_the_level_is_refused_until_the_raise() {
-    let mut h = Harness::with(newer());
-    h.apply(raise(FEATURE_LEVEL));
-    let before = h.state();
-    assert_eq!(h.refused(Op::TestCommand(TestCommand {})).message, "unknown command");
-    assert_eq!(h.state(), before);
-    h.apply(raise(TEST_LEVEL));
-    h.apply(Op::TestCommand(TestCommand {}));
-    assert_ne!(h.state(), before);
+fn a_command_above_the_level_of_the_cluster_stops_the_machine() {
+    let command = with_level(encode(Op::TestCommand(TestCommand {})).into(), TEST_LEVEL);
+    for (level, stops) in [(FEATURE_LEVEL, true), (TEST_LEVEL, false)] {
+        let mut h = Harness::with(newer());
+        h.apply(raise(level));
+        let before = h.state();
+        let result = h.try_apply(Payload::Command(command.clone()));
+        assert_eq!(matches!(result, Err(ApplyError::Failed(_))), stops, "{result:?}");
+        assert_eq!(h.state() == before, stops);
+    }
+}
+
+#[test]
+fn only_the_leader_may_record_a_level() {
+    let command = with_level(encode(put("k", "v")).into(), TEST_LEVEL);
+    assert!(required_level(&command).unwrap().sets_level);
 }
 
 #[test]

@@ -204,9 +204,9 @@ pub(crate) struct Counters {
     pub(crate) newer_history: NewerHistory,
     /// The limits of writes of keys; `None` until a command sets them.
     pub(crate) write_limits: Option<WriteLimits>,
-    /// The number of the oldest request that may be remembered.
+    /// The number of the oldest block of requests that may exist.
     pub(crate) request_first: u64,
-    /// The number for the next remembered request.
+    /// The number for the next such block.
     pub(crate) request_next: u64,
     /// How many requests are remembered.
     pub(crate) request_count: u64,
@@ -374,25 +374,6 @@ struct HeadRow {
     draft: u32,
     #[prost(message, optional, tag = "90")]
     holds: Option<RestoreHolds>,
-}
-
-/// The one field of the row that every call needs.
-#[derive(Clone, PartialEq, prost::Message)]
-struct AuthVersionRow {
-    #[prost(uint64, tag = "50")]
-    auth_version: u64,
-}
-
-/// Reads only [`AuthHead::version`].
-pub(crate) fn auth_version(reader: &dyn Reader) -> Result<u64, StoreError> {
-    match reader.get(&[Table::Head as u8])? {
-        None => Ok(0),
-        Some(row) => match AuthVersionRow::decode(&*row) {
-            Ok(short) if !row.is_empty() => Ok(short.auth_version),
-            // The row is empty or malformed, and the full decoder has the right error.
-            _ => decode(&row).map(|(head, _)| head.auth.version),
-        },
-    }
 }
 
 /// The row's key.

@@ -6,6 +6,7 @@ pub(crate) mod effect;
 #[cfg(test)]
 mod format_tests;
 pub(crate) mod head;
+pub(crate) mod head_cache;
 pub(crate) mod history;
 pub(crate) mod holds;
 pub(crate) mod keyspace;

@@ -260,7 +260,7 @@ declare! {
     /// Like [`Table::Timer`], for timers of age that were due while a restore held them
     /// (`machine/restore/holds.rs`).
     HeldTimer = 0x51: Internal, Exempt, Name("prefix"), Kept, [];
-    /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
+    /// `number` -> requests with a UUID and their outcomes (`dedup/blocks.rs`).
     Request = 0x60: Internal, Share, Name("group"), Kept, [];
     /// `window` -> the extent of a namespace's requests (`dedup/windows.rs`).
     RequestWindow = 0x61: Internal, Exempt, Free, Kept, [];

@@ -19,7 +19,8 @@ use crate::core::{
     error::{Error, catch_refusal},
     rows::{
         effect::{Change, Keyspace},
-        head::{self, Head},
+        head::{Counters, Head},
+        head_cache::HeadCache,
         history::{self, ChangeFilter, ChangeList, ChangePosition, RowList},
         keyspace::{self, Current},
         pending::Pending,
@@ -56,6 +57,7 @@ pub struct SessionInfo {
 pub struct View {
     reader: Arc<dyn Reader>,
     viewer: Option<Arc<Rights>>,
+    heads: HeadCache,
 }
 
 /// Whether the names of all rows below a key are in a set. It reads one row for each of the set's
@@ -87,7 +89,13 @@ impl View {
     /// Reads through a store's snapshot.
     #[must_use]
     pub fn new(reader: Arc<dyn Reader>) -> Self {
-        Self { reader, viewer: None }
+        Self::sharing(reader, HeadCache::default())
+    }
+
+    /// As [`View::new`]. Views that share `heads` decode an equal head only once.
+    #[must_use]
+    pub fn sharing(reader: Arc<dyn Reader>, heads: HeadCache) -> Self {
+        Self { reader, viewer: None, heads }
     }
 
     /// This view for a caller: its lists scan only the names that the caller may read. Other reads
@@ -109,14 +117,14 @@ impl View {
         self.viewer.as_deref()
     }
 
-    /// The version of the permissions. Cheaper than [`View::head`].
+    /// The version of the permissions.
     pub fn auth_version(&self) -> Result<u64, StoreError> {
-        head::auth_version(self.reader.as_ref())
+        Ok(self.auth_head()?.version)
     }
 
     /// The version and the mode of the permissions.
     pub fn auth_head(&self) -> Result<AuthHead, StoreError> {
-        Ok(self.head()?.auth)
+        Ok(self.heads.load(self.reader.as_ref())?.head.auth)
     }
 
     /// The rows in a range whose names the viewer may read. Their keys are `table` and a name.
@@ -186,7 +194,12 @@ impl View {
 
     /// The position of the state.
     pub fn head(&self) -> Result<Head, StoreError> {
-        Ok(head::load(self.reader.as_ref())?.0)
+        Ok(self.heads.load(self.reader.as_ref())?.head.clone())
+    }
+
+    /// The internal counters of the state.
+    pub(crate) fn counters(&self) -> Result<Counters, StoreError> {
+        Ok(self.heads.load(self.reader.as_ref())?.counters)
     }
 
     /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a

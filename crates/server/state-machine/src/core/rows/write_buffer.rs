@@ -96,6 +96,8 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) intervention: Option<Record>,
     /// The pending deletions, if the unit has read them since their last change.
     pub(crate) pending: Option<Arc<super::pending::Pending>>,
+    /// The hash of the cluster's id, if the run has read it since its last change.
+    pub(crate) salt: Option<u64>,
     /// How many keys the run has removed. Each later scan of their range passes them.
     pub(crate) removed_keys: usize,
     /// How many changes there were before the entry.
@@ -186,6 +188,7 @@ impl<'a> WriteBuffer<'a> {
             committed_keys: None,
             intervention: None,
             pending: None,
+            salt: None,
             removed_keys: 0,
             changes_before: 0,
             now: head.time,
@@ -258,6 +261,11 @@ impl<'a> WriteBuffer<'a> {
         self.applied.truncate_effects(self.unit.effects);
         self.overlay.undo();
         self.pending = None;
+        self.salt = None;
+        if !self.unit.requests.is_empty() {
+            // Blocks have changed, and a summary may be of one that is undone.
+            self.requests.oldest.clear();
+        }
         for (key, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
             self.requests.set(key, number);
         }
@@ -271,7 +279,6 @@ impl<'a> WriteBuffer<'a> {
         self.counters = self.unit.counters;
         self.unit.touched = Default::default();
         self.timers_from = self.unit.timers_from;
-        self.requests.oldest.clear();
     }
 
     /// A number that no other entry of this cluster has, nor any entry of the cluster that it was
@@ -422,7 +429,7 @@ impl WriteBuffer<'_> {
         Ok((rows, all))
     }
 
-    /// Records the number under which a UUID is remembered; `None` if it is forgotten.
+    /// Records the number of the block in which a UUID is remembered; `None` if it is forgotten.
     pub(crate) fn set_request(&mut self, key: RequestKey, number: Option<u64>) {
         let before = self.requests.set(key, number);
         self.unit.requests.push((key, before));

@@ -9,7 +9,7 @@ use crate::core::{
         rights::{AuthStatus, HomeNamespace, Rights},
     },
     rows::{
-        head::{self, Head},
+        head::Head,
         tables::miscounted,
         view::View,
         write_buffer::{load, text},
@@ -105,7 +105,7 @@ impl View {
 
     /// How many namespaces there are.
     pub fn namespace_count(&self) -> Result<usize, StoreError> {
-        Ok(head::load(self.reader().as_ref())?.1.namespaces as usize)
+        Ok(self.counters()?.namespaces as usize)
     }
 
     /// The rights of the caller that a command names; the default is a caller without a credential.

@@ -130,7 +130,7 @@ fn clients_cannot_distinguish_a_logical_deletion_and_it_leaves_the_same_rows() {
             let revision = h.put("last", "");
             h.apply(Op::Compact(CompactRequest { revision, ..Default::default() }));
             finish(&mut h);
-            let counters = head::load(h.view().reader().as_ref()).unwrap().1;
+            let counters = crate::core::rows::head::load(h.view().reader().as_ref()).unwrap().1;
             (h.state(), counters.deletion_bytes, counters.counts)
         });
         assert!(rows == expected, "{seed}");

@@ -1,6 +1,9 @@
-//! The hashes: equal where the states are, and only there.
+//! The hashes and heads of views: equal where the states are, and only there.
 
-use crate::testing::{Decided as _, Harness, delete};
+use crate::{
+    HeadCache, View,
+    testing::{Decided as _, Harness, delete},
+};
 use quorate_proto::{
     cluster::v1::StateHashResponse,
     command::v1::{Reason, command::Op},
@@ -70,4 +73,17 @@ fn the_hash_does_not_see_how_far_the_sweep_is() {
         let refused = harness.view().state_hash(below).decided().unwrap_err();
         assert_eq!(refused.reason(), Reason::Compacted);
     }
+}
+
+#[test]
+fn views_that_share_their_heads_each_see_that_of_their_own_state() {
+    let mut harness = Harness::new();
+    let heads = HeadCache::default();
+    let mut views = Vec::new();
+    for value in ["1", "2"] {
+        harness.put("a", value);
+        views.push(View::sharing(harness.machine.store().snapshot(), heads.clone()));
+    }
+    let revisions = [0, 1, 1, 0].map(|at| views[at].head().unwrap().kv_revision().value());
+    assert_eq!(revisions, [1, 2, 2, 1]);
 }
