@@ -24,7 +24,7 @@ STANDARD_TEXTS = Path(run("rustc", "--print", "sysroot").strip(), "share/doc/rus
 
 # What each program contains besides crates: the name, the licence, and the files with its text.
 RUNTIME = [
-    ("libunwind, of LLVM", "Apache-2.0 WITH LLVM-exception", ["Apache-2.0.txt", "LLVM-exception.txt"]),
+    ("libunwind and the memory functions of libc, of LLVM", "Apache-2.0 WITH LLVM-exception", ["Apache-2.0.txt", "LLVM-exception.txt"]),
     ("musl", "MIT", ["/usr/share/doc/musl/copyright"]),
     ("Rust's standard library", "(MIT OR Apache-2.0) AND Unicode-3.0", ["Apache-2.0.txt", "Unicode-3.0.txt"]),
 ]

@@ -38,11 +38,11 @@ jobs:
         run: |
           parts=$(bash .ci/conformance --list | jq --raw-input . | jq --slurp --compact-output .)
           echo "parts=$parts" >>"$GITHUB_OUTPUT"
-      - run: cargo build --locked --release -p quorate
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" bash .ci/program
       - uses: actions/upload-artifact@v6
         with:
           name: program
-          path: target/release/quorate
+          path: target/x86_64-unknown-linux-musl/release/quorate
           if-no-files-found: error
 
   conformance:
