@@ -22,10 +22,10 @@ use crate::{
 };
 use quorate_harness::load::{Drive, Measured, Times};
 
-/// The number of concurrent puts when keys are written before a cell.
+/// The number of concurrent writes before a cell.
 const PREPARE_CLIENTS: u64 = 64;
 
-/// How long such a put may take.
+/// How long such a write may take.
 const PREPARE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The number of events in a batch.
@@ -68,7 +68,11 @@ impl Bench {
             }
             writers.push(connections[first].clone());
         }
-        let mut bench = Self {
+        // etcd's clients send changes to all members in turn.
+        if matches!(api, Api::Stubs | Api::Etcd) {
+            writers.clone_from(&connections);
+        }
+        Ok(Self {
             connections,
             writers,
             roles: cluster.roles(leader),
@@ -76,16 +80,7 @@ impl Bench {
             keys: options.keys,
             sessions: Vec::new(),
             cells: 0,
-        };
-        if matches!(api, Api::Stubs | Api::Etcd) {
-            bench.spread_changes();
-        }
-        Ok(bench)
-    }
-
-    /// Sends changes to all members in turn, as etcd's clients do.
-    pub(crate) fn spread_changes(&mut self) {
-        self.writers.clone_from(&self.connections);
+        })
     }
 
     /// Has the puts and reads of Quorate's stubs use these credentials in turn.
@@ -99,20 +94,41 @@ impl Bench {
 
     /// Writes this many values, over the keys in turn.
     pub(crate) async fn write(&self, count: u64) -> Result<(), Error> {
+        let keys = self.keys;
+        self.fill(count, move |connection, number, value| async move {
+            connection.put(key(number % keys), value).await
+        })
+        .await
+    }
+
+    /// Appends this many single events.
+    pub(crate) async fn append(&self, count: u64) -> Result<(), Error> {
+        self.fill(count, |connection, _, value| async move { connection.append(0, 1, value).await })
+            .await
+    }
+
+    /// Calls `write` once with each number below `count`.
+    async fn fill<F>(
+        &self,
+        count: u64,
+        write: impl Fn(Connection, u64, Bytes) -> F + Copy + Send + 'static,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>> + Send,
+    {
         let next = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
         for _ in 0..PREPARE_CLIENTS {
             let (connections, value) = (self.writers.clone(), self.value.clone());
-            let (next, keys) = (next.clone(), self.keys);
+            let next = next.clone();
             tasks.spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= count {
                         return Ok::<_, Error>(());
                     }
-                    let at = usize::try_from(number).unwrap_or_default() % connections.len();
-                    let put = connections[at].put(key(number % keys), value.clone());
-                    timeout(PREPARE_LIMIT, put).await??;
+                    let connection = in_turn(&connections, 0, number).clone();
+                    timeout(PREPARE_LIMIT, write(connection, number, value.clone())).await??;
                 }
             });
         }

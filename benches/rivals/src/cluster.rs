@@ -6,6 +6,7 @@ use std::{
     net::SocketAddr,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
+    process::Stdio,
 };
 
 use crate::{
@@ -107,18 +108,18 @@ fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or(repository().join("target"), PathBuf::from)
 }
 
-/// Builds this repository for release, unless a flag names a program.
+/// Builds this repository as a release does, unless a flag names a program.
 fn quorate(options: &Options) -> Result<PathBuf, Error> {
     if let Some(given) = &options.quorate {
         return Ok(given.clone());
     }
     let target = std::path::absolute(target())?;
-    let mut cargo = std::process::Command::new(env!("CARGO"));
-    cargo.args(["build", "--release", "--target-dir"]).arg(&target).current_dir(repository());
-    if !cargo.status()?.success() {
+    let mut build = std::process::Command::new("bash");
+    build.arg(".ci/pgo").env("CARGO_TARGET_DIR", &target).current_dir(repository());
+    if !build.stdout(Stdio::null()).status()?.success() {
         return Err("cannot build quorate: name a program with --quorate".into());
     }
-    Ok(target.join("release/quorate"))
+    Ok(target.join("pgo/quorate"))
 }
 
 /// A running cluster. Its members are numbered from 0.

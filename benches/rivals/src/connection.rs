@@ -22,6 +22,7 @@ use tonic::{
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
+use uuid::Uuid;
 
 use crate::{
     error::Error,
@@ -165,7 +166,13 @@ impl Connection {
                 DcbClient::new(channel.clone()).append(request).await?;
             }
             Self::JetStream(nats) if count == 1 => {
-                nats.1.publish(format!("{STREAM}.{writer}"), data).await?.await?;
+                // The id lets a writer repeat the event safely, as Quorate's request id does.
+                let mut headers = HeaderMap::new();
+                headers.insert("Nats-Msg-Id", Uuid::now_v7().to_string());
+                nats.1
+                    .publish_with_headers(format!("{STREAM}.{writer}"), headers, data)
+                    .await?
+                    .await?;
             }
             Self::JetStream(nats) => {
                 publish_batch(&nats.0, format!("{STREAM}.{writer}"), count, data).await?;

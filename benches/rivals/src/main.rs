@@ -83,8 +83,8 @@ async fn run(options: &Options) -> Result<(), Error> {
             watches::run(start().await?, options, *idle, *watchers).await
         }
         Command::Kills { times } => kills::run(start().await?, &recipe.program, *times).await,
-        Command::Table { baseline, runs } => {
-            table::run(&recipe, baseline.as_deref(), *runs, options, &dir).await
+        Command::Table { runs, json } => {
+            table::run(&recipe, *runs, json.as_deref(), options, &dir).await
         }
         Command::Events { baseline } => {
             events::rates(&recipe, baseline.as_deref(), options, &dir).await

@@ -10,12 +10,12 @@ use quorate_harness::load::Times;
 #[derive(Debug, Parser)]
 #[command(name = "rivals", version, max_term_width = 100)]
 #[command(
-    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals table --baseline OLD --runs 3  the table of aims\n  rivals versus 'OLD unary' NEW         two builds in short turns\n  rivals flat --minutes 5"
+    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals table --runs 3                 the figures of the README\n  rivals versus 'OLD unary' NEW         two builds in short turns\n  rivals flat --minutes 5"
 )]
 pub(crate) struct Options {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// The program of Quorate [default: builds this repository]
+    /// The program of Quorate [default: builds this repository as a release does]
     #[arg(long, global = true, env = "QUORATE_PROGRAM", value_name = "PATH")]
     pub(crate) quorate: Option<PathBuf>,
     /// The program of etcd [default: builds version 3.7.3 with Go]
@@ -51,10 +51,10 @@ pub(crate) struct Options {
     /// How long a cell runs before it is measured, in seconds
     #[arg(long, default_value_t = 1.0)]
     pub(crate) warm_up: f64,
-    /// How many short turns each contestant has in a cell [default: 30; table and events: 6]
+    /// How many turns each contestant has in a cell [default: 30; table: 2; events: 6]
     #[arg(long, global = true, value_parser = clap::value_parser!(u16).range(1..))]
     turns: Option<u16>,
-    /// How long a turn is measured, after a third as much warm-up [default: 0.2; table: 0.45;
+    /// How long a turn is measured, after a third as much warm-up, or 1 s [default: 0.2; table: 5;
     /// events: 1]
     #[arg(long, global = true, value_name = "SECONDS")]
     turn_seconds: Option<f64>,
@@ -131,14 +131,14 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 50)]
         times: u32,
     },
-    /// The table of aims: against an earlier build, JetStream and etcd, in short turns
+    /// Against etcd and JetStream in the steady state, in turns
     Table {
-        /// The earlier build, which gets unary calls [default: the same program]
-        #[arg(long, value_name = "PROGRAM")]
-        baseline: Option<PathBuf>,
         /// How often all is measured; each run is a column
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         runs: u32,
+        /// Also write the ratios of the rates, for chart.py
+        #[arg(long, value_name = "FILE")]
+        json: Option<PathBuf>,
     },
     /// Appends and reads of events against JetStream and UmaDB, in turns
     Events {
@@ -286,15 +286,16 @@ impl Options {
         }
     }
 
-    /// The number of short turns, and the times of each.
+    /// The number of turns, and the times of each.
     pub(crate) fn turns(&self) -> (usize, Times) {
         let (turns, seconds) = match self.command {
-            Some(Command::Table { .. }) => (6, 0.45),
+            Some(Command::Table { .. }) => (2, 5.0),
             Some(Command::Events { .. }) => (6, 1.0),
             _ => (30, 0.2),
         };
         let measured = Duration::from_secs_f64(self.turn_seconds.unwrap_or(seconds));
-        (self.turns.unwrap_or(turns).into(), Times { warm_up: measured / 3, measured })
+        let warm_up = (measured / 3).min(Duration::from_secs(1));
+        (self.turns.unwrap_or(turns).into(), Times { warm_up, measured })
     }
 
     pub(crate) fn workloads(&self) -> BTreeSet<Workload> {

@@ -26,6 +26,8 @@ pub(crate) struct Samples {
     pub(crate) client: Vec<f64>,
     /// The servers' part of them.
     pub(crate) servers: Vec<f64>,
+    /// The 99th percentile of the latency, in microseconds.
+    pub(crate) p99: Vec<f64>,
 }
 
 /// Prints the figures of the first variant, and the ratios of each other variant to them.
@@ -47,19 +49,21 @@ pub(crate) async fn run(variants: &[Variant], options: &Options, dir: &Path) -> 
         benches.push(bench);
     }
     println!("\nRatios are medians of the turns, with their quartiles.\n");
-    println!("| | variant | rate | us per operation | of the client | of the nodes |");
-    println!("|---|---|--:|--:|--:|--:|");
+    println!("| | variant | rate | us per operation | of the client | of the nodes | p99, us |");
+    println!("|---|---|--:|--:|--:|--:|--:|");
     for &workload in workloads {
         for clients in options.clients_of(workload) {
             let samples = in_turns(&mut benches, workload, clients, options).await?;
             let columns = Vec::from_iter(
-                samples.iter().map(|own| [&own.rate, &own.cost, &own.client, &own.servers]),
+                samples
+                    .iter()
+                    .map(|own| [&own.rate, &own.cost, &own.client, &own.servers, &own.p99]),
             );
             let figures = columns[0].map(|figures| number(median(figures))).join(" | ");
             let name = Cell::Rate(workload, clients).name();
             println!("| {name} | {} | {figures} |", variants[0].name);
             for (variant, own) in variants.iter().zip(&columns).skip(1) {
-                let ratios = [0, 1, 2, 3].map(|at| ratio(own[at], columns[0][at]));
+                let ratios = [0, 1, 2, 3, 4].map(|at| ratio(own[at], columns[0][at]));
                 println!("| | {} | {} |", variant.name, ratios.join(" | "));
             }
         }
@@ -110,6 +114,7 @@ pub(crate) async fn in_turns(
         samples[at].cost.push(client + leader + followers);
         samples[at].client.push(client);
         samples[at].servers.push(leader + followers);
+        samples[at].p99.push(measured.latencies.value_at_quantile(0.99) as f64);
     }
     Ok(samples)
 }
