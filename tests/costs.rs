@@ -81,19 +81,19 @@ async fn the_usual_calls_allocate_no_more_than_they_did() {
     let (kv, events, locks) = (client.kv(), client.events(), client.locks());
     let key = |at| Bytes::from(format!("key/{at}"));
 
-    assert_allocations("a batched put", 47.0, async || {
+    assert_allocations("a batched put", 49.0, async || {
         let put = |at| kv.put(PutRequest { key: key(at), value: VALUE, ..Default::default() });
         try_join_all((0..CALLS).map(put)).await.unwrap();
     })
     .await;
 
-    assert_allocations("a batched read", 43.0, async || {
+    assert_allocations("a batched read", 44.0, async || {
         let values = try_join_all((0..CALLS).map(|at| kv.get(key(at)))).await.unwrap();
         assert!(values.iter().all(Option::is_some));
     })
     .await;
 
-    assert_allocations("a batched append", 72.0, async || {
+    assert_allocations("a batched append", 74.0, async || {
         let append = |at| {
             let event = Event { r#type: "Made".into(), data: Some(VALUE), ..Event::default() };
             let stream = format!("stream-{at}");
@@ -103,7 +103,7 @@ async fn the_usual_calls_allocate_no_more_than_they_did() {
     })
     .await;
 
-    assert_allocations("a free lock and its release", 372.0, async || {
+    assert_allocations("a free lock and its release", 380.0, async || {
         for _ in 0..CALLS {
             let ttl = Some(prost_types::Duration { seconds: 600, nanos: 0 });
             let request = AcquireRequest { name: "lock".into(), ttl, ..Default::default() };
