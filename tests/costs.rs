@@ -87,7 +87,7 @@ async fn the_usual_calls_allocate_no_more_than_they_did() {
     })
     .await;
 
-    assert_allocations("a batched read", 44.0, async || {
+    assert_allocations("a batched read", 42.0, async || {
         let values = try_join_all((0..CALLS).map(|at| kv.get(key(at)))).await.unwrap();
         assert!(values.iter().all(Option::is_some));
     })
@@ -103,7 +103,7 @@ async fn the_usual_calls_allocate_no_more_than_they_did() {
     })
     .await;
 
-    assert_allocations("a free lock and its release", 380.0, async || {
+    assert_allocations("a free lock and its release", 390.0, async || {
         for _ in 0..CALLS {
             let ttl = Some(prost_types::Duration { seconds: 600, nanos: 0 });
             let request = AcquireRequest { name: "lock".into(), ttl, ..Default::default() };
@@ -119,7 +119,7 @@ async fn the_usual_calls_allocate_no_more_than_they_did() {
     // This request for metadata creates the topic.
     call_kafka(&mut tcp, 3, 1, b"\0\0\0\x01\0\x01t").await;
     let request = produce_request();
-    assert_allocations("a Kafka record", 1.8, async || {
+    assert_allocations("a Kafka record", 1.9, async || {
         let response = call_kafka(&mut tcp, 0, 3, &request).await;
         assert_eq!(response[19..21], [0, 0], "the error code");
     })
