@@ -131,7 +131,8 @@ impl Table<'_> {
     ) -> Result<(), Error> {
         for &(workload, clients, aim) in cells {
             let samples = in_turns(benches, workload, clients, self.options).await?;
-            let (ours, theirs) = (&samples[0], &samples[1]);
+            let ours = &samples[0];
+            let theirs = &samples[1];
             let cell = format!("{workload:?}, {clients} at once").to_lowercase();
             for (figure, aim, ours, theirs) in [
                 ("rate", aim, &ours.rate, &theirs.rate),

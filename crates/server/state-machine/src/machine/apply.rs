@@ -407,7 +407,7 @@ fn apply_command(
     }
     let origin = command.origin.unwrap_or_default();
     let known = check_known(buffer, &command, data);
-    let op = command.op.as_ref().filter(|_| known.is_ok());
+    let op = if known.is_ok() { command.op.as_ref() } else { None };
     plant!(UnknownCommandSkipped => let known = known.or(Ok::<_, UnknownPart>(())));
     known.map_err(|part| ApplyError::Unknown { index: buffer.index, part: part.to_string() })?;
     let decision = match op {
