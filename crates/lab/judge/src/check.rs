@@ -37,6 +37,9 @@ pub(crate) const FAULTS: &[Kind] = &[
 /// How long the copies run without faults before the first one, and after the last.
 const CALM: Duration = Duration::from_secs(3);
 
+/// How long the copies wait for a workload that has written nothing. It may need them first.
+const HEAD_START: Duration = Duration::from_secs(5);
+
 /// The time limit of the check.
 const CHECK_LIMIT: Duration = Duration::from_secs(120);
 
@@ -59,8 +62,12 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    /// Starts the workload.
-    pub(crate) fn start(cluster: Cluster, commands: &Check, to_json: ToJson) -> Result<Self, Stop> {
+    /// Starts the workload, and waits for its first write, which often creates what the copies read.
+    pub(crate) async fn start(
+        cluster: Cluster,
+        commands: &Check,
+        to_json: ToJson,
+    ) -> Result<Self, Stop> {
         let workload = Arc::<Program>::default();
         let environment = cluster.relay(Actor::Workload, &workload)?;
         let launch = commands.workload.as_ref().map(|line| Launch::shell(line, environment));
@@ -77,8 +84,11 @@ impl Checked {
                 Err(reason) => run.stop(reason),
             }
         });
-        let task = AbortOnDropHandle::new(task).into();
-        Ok(Self { cluster, check: commands.check.clone(), to_json, workload, task })
+        let task = AbortOnDropHandle::new(task);
+        let run = &cluster.run;
+        let has_written = || run.history().writer(|_| true).is_some();
+        run.until(HEAD_START, || task.is_finished() || has_written()).await;
+        Ok(Self { cluster, check: commands.check.clone(), to_json, workload, task: task.into() })
     }
 
     /// The failure that the check has reported. It may name the harmful call in a line that begins with `call ID`.

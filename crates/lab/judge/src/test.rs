@@ -174,11 +174,10 @@ impl Test {
         let copies = Arc::clone(copies);
         match &self.subject {
             Subject::Exercise(exercise) => exercise.start(run, copies).await,
-            Subject::Check(commands) => Ok(Box::new(Checked::start(
-                Cluster::start(run, copies).await,
-                commands,
-                self.to_json,
-            )?)),
+            Subject::Check(commands) => {
+                let cluster = Cluster::start(run, copies).await;
+                Ok(Box::new(Checked::start(cluster, commands, self.to_json).await?))
+            }
         }
     }
 
