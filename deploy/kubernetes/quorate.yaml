@@ -49,7 +49,7 @@ spec:
               app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: quorate:0.2.0
+          image: quorate:0.3.0
           env:
             - name: INDEX
               valueFrom:

@@ -73,6 +73,7 @@ async fn dispatch() -> Result<(), Failure> {
     let format = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_target(false);
     tracing_subscriber::registry().with(format).with(ours).init();
     // The HTTP client has no provider of its own. This fails only if one is installed.
+    #[allow(deprecated, reason = "the other provider of rustls would lengthen each build")]
     let _installed = rustls::crypto::ring::default_provider().install_default();
     let settings = Settings::load(cli.globals)?;
     match cli.command {

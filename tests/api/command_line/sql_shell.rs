@@ -40,7 +40,8 @@ impl Terminal {
         let shell =
             command.stdin(device()).stdout(device()).stderr(device()).spawn().expect("it starts");
         let keys = File::from(pty.master);
-        let emulator = Arc::new(Mutex::new(vt100::Parser::new(ws_row, ws_col, 0)));
+        let [rows, columns] = [ws_row, ws_col].map(|cells| cells.try_into().expect("it is not 0"));
+        let emulator = Arc::new(Mutex::new(vt100::Parser::new(rows, columns, 0)));
         let (mut output, screen) = (keys.try_clone().expect("a descriptor"), Arc::clone(&emulator));
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];

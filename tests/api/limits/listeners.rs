@@ -19,7 +19,7 @@ use tokio::{
     process::Command,
     time::timeout,
 };
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::{
     LIMIT, PROGRAM,
@@ -94,9 +94,8 @@ async fn a_burst_of_handshakes_does_not_change_the_term() {
     let mut cluster = settle(cluster.start().await).await;
     let (leader, before) = (cluster.wait_for_leader().await, terms(&cluster).await);
 
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has them")
+    #[allow(deprecated, reason = "rustls has only the provider ring here")]
+    let config = ClientConfig::builder()
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
     let name = "localhost".try_into().expect("a name");

@@ -15,7 +15,6 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig,
-        crypto::ring::default_provider,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     },
 };
@@ -69,11 +68,8 @@ async fn grpc() -> String {
 async fn with_tls(pair: &Pair, server: &str) -> String {
     let cert = CertificateDer::from_pem_file(&pair.cert).expect("it was written");
     let key = PrivateKeyDer::from_pem_file(&pair.key).expect("it was written");
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has them")
-        .with_no_client_auth()
-        .with_single_cert(vec![cert], key);
+    #[allow(deprecated, reason = "rustls has only the provider ring here")]
+    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![cert], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.expect("they match")));
     let ((listener, address), server) = (listen().await, server.to_owned());
     tokio::spawn(async move {

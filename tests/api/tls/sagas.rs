@@ -11,7 +11,6 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         RootCertStore, ServerConfig,
-        crypto::ring::default_provider,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
         server::WebPkiClientVerifier,
     },
@@ -21,15 +20,14 @@ use super::pki::{Authority, Pki};
 use crate::LIMIT;
 
 /// Answers 200 to each client with a certificate of this CA, and returns its URL.
+#[allow(deprecated, reason = "rustls has only the provider ring here")]
 async fn participant(authority: &Authority) -> String {
-    let (pair, provider) = (authority.sign("bank"), Arc::new(default_provider()));
+    let pair = authority.sign("bank");
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::from_pem_file(authority.ca()));
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+    let verifier = WebPkiClientVerifier::builder(roots.into());
     let cert = CertificateDer::from_pem_file(&pair.cert).expect("it was written");
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring has them")
+    let config = ServerConfig::builder()
         .with_client_cert_verifier(verifier.build().expect("it has a CA"))
         .with_single_cert(
             vec![cert],

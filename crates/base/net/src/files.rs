@@ -54,7 +54,8 @@ impl Origin<'_> {
     }
 }
 
-/// The crypto provider of all connections.
+/// The crypto provider of all connections. It has no post-quantum key exchange.
+#[allow(deprecated, reason = "the other provider of rustls would lengthen each build")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

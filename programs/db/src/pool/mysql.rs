@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use rustls::{
     ServerConfig,
-    crypto::ring::default_provider,
     pki_types::PrivateKeyDer,
     version::{TLS12, TLS13},
 };
@@ -201,7 +200,7 @@ fn tls(parameters: &Parameters) -> Result<(Mode, Tls), String> {
 fn acceptor() -> Result<TlsAcceptor, Box<dyn std::error::Error>> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ServerConfig::builder_with_provider(super::tls::provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key)?;

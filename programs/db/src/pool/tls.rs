@@ -4,7 +4,7 @@ use std::{cmp::Reverse, fs, io, net::Ipv4Addr, path, sync::Arc};
 
 use rustls::{
     ClientConfig, SupportedProtocolVersion,
-    crypto::ring::default_provider,
+    crypto::CryptoProvider,
     pki_types::{
         CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, pem::PemObject,
     },
@@ -18,6 +18,11 @@ use super::{
     tunnel::Stream,
     verify::{Revocations, Trust, Verifier},
 };
+
+#[allow(deprecated, reason = "the other provider of rustls would lengthen each build")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
 
 /// A PEM file, with the parameter or variable that names it.
 #[derive(Clone)]
@@ -98,7 +103,7 @@ impl Tls {
     }
 
     fn config(&self, host: &str) -> Result<ClientConfig, String> {
-        let provider = Arc::new(default_provider());
+        let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Verifier { trust: self.trust(host)?, algorithms };
         let builder = ClientConfig::builder_with_provider(provider.clone())

@@ -2,7 +2,7 @@
 
 use std::{fs, sync::Arc};
 
-use rustls::{ServerConfig, crypto::ring, pki_types::PrivatePkcs8KeyDer};
+use rustls::{ServerConfig, pki_types::PrivatePkcs8KeyDer};
 
 use super::KeyFetcher;
 use quorate_api::KeySource as _;
@@ -13,8 +13,8 @@ use quorate_proto::auth::v1::Issuer;
 fn with_tls() -> (TestIssuer, String) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    #[allow(deprecated, reason = "rustls has only the provider ring here")]
+    let builder = ServerConfig::builder().with_no_client_auth();
     let config = builder.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
     (TestIssuer::with_tls(Some(Arc::new(config))), made.cert.pem())
 }
