@@ -1,7 +1,7 @@
 //! Logs slow requests: which one, its duration, and the time of each stage.
 //!
-//! Streams and calls that wait for a lock are slow by design and are not logged. Values are never
-//! logged. If there are many slow requests, only some are logged and the others counted.
+//! Streams, and calls that wait for a lock or a scan, are slow by design and are not logged. Values
+//! are never logged. If there are many slow requests, only some are logged and the others counted.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -124,7 +124,7 @@ impl SlowLog {
             return;
         }
         let is_slow_by_design = match ended.kind {
-            Kind::Read | Kind::Change | Kind::Exempt => false,
+            Kind::Read | Kind::Change | Kind::Exempt => ended.trace.waited,
             Kind::Wait => ended.trace.waited || ended.trace.settled.is_none(),
             Kind::Stream | Kind::HealthWatch => true,
         };
@@ -315,7 +315,9 @@ mod tests {
         );
         let log = SlowLog::new(Duration::from_nanos(1));
         let queued = Trace { waited: true, ..written() };
-        assert_eq!(reported(&log, &metrics, &queued, Duration::from_secs(9), Kind::Wait), "");
+        for kind in [Kind::Wait, Kind::Read] {
+            assert_eq!(reported(&log, &metrics, &queued, Duration::from_secs(9), kind), "");
+        }
         assert_ne!(
             reported(&log, &metrics, &written(), Duration::from_secs(9), Kind::Wait),
             "",

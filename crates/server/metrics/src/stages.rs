@@ -214,7 +214,7 @@ pub struct Trace {
     pub confirm: Option<Duration>,
     /// From receiving the call until there was a result.
     pub settled: Option<Duration>,
-    /// Whether the call waited for other clients, for example in a lock's queue.
+    /// Whether the call waited by design, for example in a lock's queue or for a scan of the state.
     pub waited: bool,
 }
 

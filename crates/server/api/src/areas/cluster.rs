@@ -165,6 +165,7 @@ impl Api {
         request: StateHashRequest,
         call: Call,
     ) -> Result<StateHashResponse, Refusal> {
+        quorate_metrics::note(|trace| trace.waited = true);
         self.try_to_reach(request.revision).await;
         let revision = Revision::new(request.revision);
         let hash = move |view: &View| view.state_hash(revision).map_err(to_refusal);
@@ -182,6 +183,7 @@ impl Api {
         _request: ScrubRequest,
         call: Call,
     ) -> Result<ScrubResponse, Refusal> {
+        quorate_metrics::note(|trace| trace.waited = true);
         self.barrier(call.deadline).await?;
         // The empty read authorizes the call on the current state.
         self.scan_as(&call, &call.operation.permission, |_| Ok(())).await?;

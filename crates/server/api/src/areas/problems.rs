@@ -35,6 +35,8 @@ impl Api {
         call: Call,
     ) -> Result<ListProblemsResponse, Refusal> {
         let rights = self.rights(&call)?;
+        // The next survey and the next scan have their own pace.
+        quorate_metrics::note(|trace| trace.waited = true);
         let survey = self.surveys.fresh(call.deadline).await;
         let mut nodes =
             survey.as_ref().map_or_else(|| vec![self.node.status()], |last| last.nodes.clone());

@@ -49,9 +49,9 @@ impl Denials {
             _ => return,
         };
         let Label { call, from, login, has_jwt, is_open } = label;
-        // Each JWT expires, and its client continues with the next one.
-        if is_open && denial.metadata.get("token").is_some_and(|why| why == "expired") {
-            tracing::debug!(user, call, "an open call has ended with its JWT");
+        // Tokens expire and are rotated. A client that lacks the next one is denied at its next call.
+        if is_open && denial.reason() == Reason::Unauthenticated {
+            tracing::debug!(user, call, "an open call has ended with its credential");
             return;
         }
         metrics.record_denial(kind, is_enforced);
@@ -72,5 +72,29 @@ impl Denials {
             _ => denial.message.as_str(),
         };
         self.0.log(Denial { kind, user, from, call, reason });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_call_that_ends_with_its_credential_is_no_denial() {
+        let is_reported = |is_open, reason| {
+            let metrics = Metrics::new();
+            let before = denial_lines(&metrics);
+            let label = Label { is_open, ..Label::new("/Watch", None) };
+            let denial = quorate_proto::refusal(reason, "it was revoked");
+            Denials::default().report(&metrics, "shop", label, &denial, true);
+            denial_lines(&metrics) != before
+        };
+        assert!(!is_reported(true, Reason::Unauthenticated));
+        assert!(is_reported(false, Reason::Unauthenticated));
+        assert!(is_reported(true, Reason::PermissionDenied));
+    }
+
+    fn denial_lines(metrics: &Metrics) -> String {
+        metrics.encode().lines().filter(|line| line.starts_with("quorate_auth_denials")).collect()
     }
 }
