@@ -10,6 +10,7 @@ import (
 	"errors"
 	"iter"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 
@@ -96,12 +97,17 @@ func (s *SQL) Lookup(ctx context.Context, view string, key ...any) iter.Seq2[Row
 			}
 			request.Key = append(request.Key, parameter.Value)
 		}
+		var notes []string
 		for {
 			page, err := call[*sqlv1.GetRowsResponse](ctx, s.client, request)
 			if err != nil {
 				return err
 			}
-			arguments.notify(page.Notes)
+			// Each page repeats what the view lacks.
+			if !slices.Equal(page.Notes, notes) {
+				notes = page.Notes
+				arguments.notify(notes)
+			}
 			for _, row := range page.Rows {
 				if !yield(Row{Kind: RowInsert, JSON: row, Columns: page.Columns}) {
 					return nil

@@ -75,8 +75,9 @@ func TestAReadOfAViewIncludesTheCallersWriteOrFails(t *testing.T) {
 	mustExec(t, c, "PAUSE MATERIALIZED VIEW NAME", name)
 	written = appendNumbers(t, c, name, 7)
 	var notes string
-	check(t, drainError(c.SQL.Lookup(ctx, name, 7, OnNote(func(note string) { notes += note }))))
+	check(t, drainError(c.SQL.Lookup(ctx, name, OnNote(func(note string) { notes += note + "\n" }))))
 	wantEqual(t, strings.Contains(notes, "paused"), true)
+	wantEqual(t, strings.Count(notes, "\n"), 1)
 	query := "SELECT c FROM " + name + " WHERE n = ?"
 	hasty := connect(t, Options{Endpoints: sharedCluster.Endpoints(), Timeout: time.Second})
 	for _, rows := range []iter.Seq2[Row, error]{hasty.SQL.Lookup(ctx, name, 7, written), hasty.SQL.Query(ctx, query, 7, written)} {
