@@ -9,7 +9,7 @@ use crate::cli::{
     cluster::{members::MembersCommand, status},
     config,
     context::Context,
-    output::{self, Cell, Paint, Shown, Table},
+    output::{self, Cell, Paint, Shown, Table, say},
 };
 use quorate_proto::{
     cluster::v1::{
@@ -184,6 +184,13 @@ async fn hash(context: &Context, revision: u64) -> Result<(), Error> {
     }
     if let Some(node) = down.first() {
         return Err(Error::failed(format!("node {} did not answer", node.node_id)));
+    }
+    let are_apart = hashes.windows(2).any(|pair| pair[0].applied_index != pair[1].applied_index);
+    if are_apart && !context.show.is_json() {
+        say(
+            "note: only the keys were compared, because the nodes have applied different entries; \
+             `quorate cluster scrub` compares the whole state",
+        );
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ const ENCRYPTED_SUFFIX: &str = ".age";
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it, or that of a stopped member
     #[command(
-        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb.age --encrypt-to age1...\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until last\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | ssh vault 'cat > backup.qrb'\n  quorate backup save backup.qrb.age --encrypt-to age1...\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until last\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged

@@ -219,6 +219,9 @@ impl Error {
 
     /// The time limit was reached. `writes` is whether the request would have changed anything.
     pub(crate) fn deadline(within: Duration, writes: bool, last: Option<&Self>) -> Self {
+        // It may be the rest of a limit, such as 999.98 ms.
+        let within =
+            Duration::from_millis(within.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX));
         let unknown = if writes { ", so the outcome is unknown" } else { "" };
         let reason = last.map(|last| format!(" (last failure: {last})")).unwrap_or_default();
         let mut error = Self::new(
@@ -508,7 +511,8 @@ mod tests {
         let change = Error::deadline(Duration::from_secs(5), true, None);
         assert!(change.outcome_unknown() && !change.is_transient());
         assert!(change.message().contains("the outcome is unknown"), "{change}");
-        let read = Error::deadline(Duration::from_secs(5), false, None);
+        let read = Error::deadline(Duration::from_nanos(999_987_777), false, None);
+        assert_eq!(read.message(), "no response within 1s");
         assert!(!read.outcome_unknown() && !read.is_transient());
         assert!(!with_reason(Code::DeadlineExceeded, "DEADLINE_EXCEEDED").is_transient());
     }
