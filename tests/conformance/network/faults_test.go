@@ -237,7 +237,7 @@ func (f *fault) move(before, after func()) {
 	}
 	for _, peer := range f.hostsOf(stale...) {
 		require.Equal(f.t, []string{old}, peer.resolve(moved.name()))
-		require.NotEmpty(f.t, peer.run("", "ss", "--tcp", "--no-header", "state", "established", "dst", moved.address()))
+		require.NotEmpty(f.t, peer.Run("", "ss", "--tcp", "--no-header", "state", "established", "dst", moved.address()))
 	}
 	f.hosts.publish(f.hosts.nodes...)
 }

@@ -40,7 +40,7 @@ func (f filter) add(rules ...rule) {
 		}
 	}
 	for to, lines := range f {
-		to.run("flush ruleset\ntable ip faults {\nchain input {\ntype filter hook input priority 0\n"+strings.Join(lines, "\n")+"\n}\n}\n", "nft", "-f", "-")
+		to.Run("flush ruleset\ntable ip faults {\nchain input {\ntype filter hook input priority 0\n"+strings.Join(lines, "\n")+"\n}\n}\n", "nft", "-f", "-")
 	}
 }
 
@@ -50,7 +50,7 @@ var counter = regexp.MustCompile(`counter packets (\d+)`)
 func (f filter) dropped() (total int, err error) {
 	for to, lines := range f {
 		before := total
-		for _, match := range counter.FindAllStringSubmatch(to.run("", "nft", "list", "ruleset"), -1) {
+		for _, match := range counter.FindAllStringSubmatch(to.Run("", "nft", "list", "ruleset"), -1) {
 			packets, _ := strconv.Atoi(match[1]) // It has only digits.
 			total += packets
 		}
@@ -63,7 +63,7 @@ func (f filter) dropped() (total int, err error) {
 
 func (f filter) heal() {
 	for to := range f {
-		to.run("", "nft", "flush", "ruleset")
+		to.Run("", "nft", "flush", "ruleset")
 	}
 	clear(f)
 }

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -26,11 +24,13 @@ const (
 	firstClient = 101
 )
 
+func TestMain(m *testing.M) { rig.Isolated(m) }
+
 // host is a network namespace with one link to the bridge. Its addresses are 10.59.NUMBER.*, one at a time.
 type host struct {
+	*rig.Namespace
 	t         *testing.T
 	number    int
-	namespace *os.File
 	moves     atomic.Int64
 	hostsFile string // Its /etc/hosts, if it has a node.
 }
@@ -43,11 +43,9 @@ type hosts struct {
 }
 
 func newHosts(t *testing.T) *hosts {
-	own, err := os.Open("/proc/self/ns/net")
-	require.NoError(t, err)
 	dir := rig.Dir(t)
-	h := &hosts{own: &host{t: t, namespace: own, hostsFile: filepath.Join(dir, "hosts")}}
-	h.own.ip("link set lo up", "link add switch type bridge", "address add "+h.own.address()+"/16 dev switch", "link set switch up")
+	h := &hosts{own: &host{t: t, hostsFile: filepath.Join(dir, "hosts")}}
+	h.own.Namespace = rig.Switch(t, h.own.address()+"/16")
 	for i := range nodeCount {
 		h.nodes = append(h.nodes, h.add(1+i))
 		h.nodes[i].hostsFile = filepath.Join(dir, fmt.Sprint("hosts-", 1+i))
@@ -62,15 +60,7 @@ func newHosts(t *testing.T) *hosts {
 
 func (h *hosts) add(number int) *host {
 	added := &host{t: h.own.t, number: number}
-	require.NoError(h.own.t, h.own.enter(func() (err error) {
-		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
-			added.namespace, err = os.Open("/proc/thread-self/ns/net")
-		}
-		return err
-	}))
-	port := fmt.Sprint("port", number)
-	h.own.ip("link add "+port+" type veth peer name eth0 netns "+added.path(), "link set "+port+" master switch up")
-	added.ip("link set lo up", "address add "+added.address()+"/16 dev eth0", "link set eth0 up")
+	added.Namespace = h.own.Link(fmt.Sprint("port", number), added.address()+"/16")
 	return added
 }
 
@@ -111,7 +101,7 @@ func (h *hosts) dial(ctx context.Context, position int, address string) (net.Con
 
 func (h *hosts) testIsolation(t *testing.T) {
 	for _, host := range h.all() {
-		require.Equal(t, []string{"10.59.0.0/16"}, column(host.run("", "ip", "-4", "route"), 0), "the routes of host %d", host.number)
+		require.Equal(t, []string{"10.59.0.0/16"}, column(host.Run("", "ip", "-4", "route"), 0), "the routes of host %d", host.number)
 		// Without a route, this sends nothing. The address is reserved for documentation.
 		_, err := host.dial(t.Context(), "192.0.2.1:9")
 		require.ErrorIs(t, err, unix.ENETUNREACH)
@@ -121,59 +111,30 @@ func (h *hosts) testIsolation(t *testing.T) {
 func (h *host) name() string    { return fmt.Sprintf("node%d.test", h.number) }
 func (h *host) subnet() string  { return fmt.Sprintf("10.59.%d.0/24", h.number) }
 func (h *host) address() string { return fmt.Sprintf("10.59.%d.%d", h.number, 1+h.moves.Load()%250) }
-func (h *host) path() string    { return fmt.Sprintf("/proc/1/fd/%d", h.namespace.Fd()) }
 
 // move gives the host a new address. Its open connections fall silent.
 func (h *host) move() {
 	old := h.address()
 	h.moves.Add(1)
-	h.ip("address delete "+old+"/16 dev eth0", "address add "+h.address()+"/16 dev eth0")
+	h.IP("address delete "+old+"/16 dev eth0", "address add "+h.address()+"/16 dev eth0")
 }
 
 // withHostsFile returns the start of a command that resolves names as this host does.
 func (h *host) withHostsFile() []string {
-	return []string{"nsenter", "--net=" + h.path(), "unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, h.hostsFile}
+	return []string{"nsenter", "--net=" + h.Path(), "unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, h.hostsFile}
 }
 
 func (h *host) resolve(name string) []string {
-	return column(h.run("", append(h.withHostsFile(), "getent", "hosts", name)...), 0)
-}
-
-// enter calls a function on a thread in this namespace. The sockets and devices that it opens stay there.
-func (h *host) enter(function func() error) error {
-	result := make(chan error)
-	go func() {
-		runtime.LockOSThread() // Never unlocked, so the thread ends with this goroutine.
-		err := unix.Setns(int(h.namespace.Fd()), unix.CLONE_NEWNET)
-		if err == nil {
-			err = function()
-		}
-		result <- err
-	}()
-	return <-result
+	return column(h.Run("", append(h.withHostsFile(), "getent", "hosts", name)...), 0)
 }
 
 // dial needs an IP address: for a name, Go would open the socket on another thread.
 func (h *host) dial(ctx context.Context, address string) (connection net.Conn, err error) {
-	err = h.enter(func() (err error) {
+	err = h.Enter(func() (err error) {
 		connection, err = new(net.Dialer).DialContext(ctx, "tcp", address)
 		return err
 	})
 	return connection, err
-}
-
-func (h *host) run(input string, args ...string) string {
-	h.t.Helper()
-	command := exec.Command("nsenter", append([]string{"--net=" + h.path()}, args...)...)
-	command.Stdin = strings.NewReader(input)
-	output, err := command.CombinedOutput()
-	require.NoError(h.t, err, "%s on host %d: %s\n%s", args, h.number, output, input)
-	return string(output)
-}
-
-func (h *host) ip(commands ...string) {
-	h.t.Helper()
-	h.run(strings.Join(commands, "\n")+"\n", "ip", "-batch", "-")
 }
 
 // column returns one word of each line.

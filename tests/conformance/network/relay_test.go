@@ -39,12 +39,12 @@ type packet struct {
 func newRelay(t *testing.T, nodes []*host) *relay {
 	r := &relay{nodes: nodes}
 	for _, node := range nodes {
-		require.NoError(t, node.enter(func() error {
+		require.NoError(t, node.Enter(func() error {
 			device, err := openTUN("far")
 			r.devices = append(r.devices, device)
 			return err
 		}), "the relay needs access to /dev/net/tun")
-		node.ip("link set far up")
+		node.IP("link set far up")
 	}
 	for _, device := range r.devices {
 		t.Cleanup(func() { device.Close() })
@@ -105,7 +105,7 @@ func (r *relay) separate(regions ...[]*host) {
 				}
 			}
 		}
-		node.ip(commands...)
+		node.IP(commands...)
 	}
 }
 

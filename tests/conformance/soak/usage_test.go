@@ -4,80 +4,107 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"quorate/conformance/rig"
 )
 
 const (
-	// The last third may exceed the middle third by this factor. A leak from an empty start gives up to 1.67.
+	// The last part of a run may exceed the part before it by this factor.
 	tolerance = 1.15
-	// Request ids are remembered for 10 minutes, and must have reached their level in the first third.
+	// Caches, and the request ids of 10 minutes, must have reached their level before these parts.
 	shortestChecked = 30 * time.Minute
 )
 
-// usage samples the node that is never killed once a second, in megabytes.
-type usage struct {
-	stop         func()
-	mutex        sync.Mutex
-	memory, disk []float64
+type process struct {
+	pid     int
+	dataDir string
 }
 
-func (s *soak) startSampling() *usage {
-	node := s.cluster.Nodes[0]
-	pid := node.Pid()
-	ctx, cancel := context.WithCancel(s.t.Context())
+// series has a node's usage in each second. Memory and disk are in megabytes.
+type series struct{ memory, disk, descriptors []float64 }
+
+type usage struct {
+	stop  func()
+	mutex sync.Mutex
+	nodes []series
+}
+
+func startSampling(t *testing.T, processes func() []process) *usage {
+	ctx, cancel := context.WithCancel(t.Context())
 	var sampler sync.WaitGroup
-	u := &usage{stop: func() { cancel(); sampler.Wait() }}
-	s.t.Cleanup(u.stop)
+	u := &usage{stop: func() { cancel(); sampler.Wait() }, nodes: make([]series, len(processes()))}
+	t.Cleanup(u.stop)
 	sampler.Go(func() {
-		for ; ctx.Err() == nil; time.Sleep(time.Second) {
-			_, resident := rig.Usage(s.t, pid)
-			u.mutex.Lock()
-			u.memory, u.disk = append(u.memory, resident), append(u.disk, megabytesIn(node.DataDir))
-			u.mutex.Unlock()
+		for start, second := time.Now(), 1; ctx.Err() == nil; second++ {
+			for i, p := range processes() {
+				u.sample(&u.nodes[i], p)
+			}
+			time.Sleep(time.Until(start.Add(time.Duration(second) * time.Second)))
 		}
 	})
 	return u
 }
 
+// sample records zeros for a process that has ended.
+func (u *usage) sample(node *series, p process) {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.pid))
+	descriptors, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.pid))
+	var kibibytes float64
+	_, resident, _ := strings.Cut(string(status), "VmRSS:")
+	_, _ = fmt.Sscan(resident, &kibibytes)
+	disk := megabytesIn(p.dataDir)
+
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	node.memory = append(node.memory, kibibytes*1024/1e6)
+	node.disk = append(node.disk, disk)
+	node.descriptors = append(node.descriptors, float64(len(descriptors)))
+}
+
 func (u *usage) latest() string {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	return fmt.Sprintf("node 1 has %.1f MB resident, %.0f MB on disk", u.memory[len(u.memory)-1], u.disk[len(u.disk)-1])
+	var nodes []string
+	for _, node := range u.nodes {
+		if last := len(node.memory) - 1; last >= 0 {
+			nodes = append(nodes, fmt.Sprintf("%.0f MB resident, %.0f MB on disk", node.memory[last], node.disk[last]))
+		}
+	}
+	return strings.Join(nodes, "; ")
 }
 
-func (u *usage) testFlat(t *testing.T, length time.Duration) {
-	const rows = 12
-	fmt.Println("| minute | mean resident, MB | largest on disk, MB |\n|--:|--:|--:|")
-	for row := range rows {
-		fmt.Printf("| %.1f | %.1f | %.0f |\n", length.Minutes()*float64(row+1)/rows, mean(part(u.memory, row, rows)), slices.Max(part(u.disk, row, rows)))
+// testLevel divides the run into equal parts, and compares the last two.
+func (u *usage) testLevel(t *testing.T, length time.Duration, parts int) {
+	growth := func(values []float64, summary func([]float64) float64) float64 {
+		return summary(part(values, parts-1, parts)) / summary(part(values, parts-2, parts))
 	}
-	// The log grows and shrinks by whole files, so a mean of the disk would depend on where a third begins.
-	memory, disk := growth(u.memory, mean), growth(u.disk, slices.Max)
-	fmt.Printf("last third / middle third: memory %.3f, disk %.3f; the limit is %.2f\n", memory, disk, tolerance)
-
-	leaking := slices.Clone(u.memory)
-	for i := range leaking {
-		leaking[i] += 2 * mean(u.memory) * float64(i) / float64(len(leaking))
+	// This node has started with nothing a part before those two, and leaks steadily.
+	leaking := make([]float64, 100*parts)
+	for i := range 300 {
+		leaking[len(leaking)-300+i] = float64(i)
 	}
 	assert.Greater(t, growth(leaking, mean), tolerance, "the checker accepts a leak")
+
+	for i, node := range u.nodes {
+		// The log grows and shrinks by whole files, so a mean of the disk would depend on where a part begins.
+		memory, disk, descriptors := growth(node.memory, mean), growth(node.disk, slices.Max), growth(node.descriptors, mean)
+		fmt.Printf("machine %d, last of %d parts to the one before: memory %.3f, disk %.3f, descriptors %.3f\n", i+1, parts, memory, disk, descriptors)
+		if length >= shortestChecked {
+			assert.LessOrEqual(t, memory, tolerance, "the memory grows")
+			assert.LessOrEqual(t, disk, tolerance, "the disk grows")
+			assert.LessOrEqual(t, descriptors, tolerance, "the descriptors grow")
+		}
+	}
 	if length < shortestChecked {
 		fmt.Printf("NOT CHECKED: caches are still filling in less than %.0f minutes\n", shortestChecked.Minutes())
-		return
 	}
-	assert.LessOrEqual(t, memory, tolerance, "the memory grows")
-	assert.LessOrEqual(t, disk, tolerance, "the disk grows")
-}
-
-func growth(series []float64, summary func([]float64) float64) float64 {
-	return summary(part(series, 2, 3)) / summary(part(series, 1, 3))
 }
 
 func part(series []float64, index, parts int) []float64 {

@@ -2,7 +2,7 @@
 //
 // The traffic of Kubernetes, of event streams and of Kafka lasts for the whole run. Shared keys and locks run in rounds,
 // so that each history is short enough for a search. A call that times out has an unknown outcome, and is no failure.
-// The package causes no faults: the parts parts such as `soak` do.
+// The package causes no faults: parts such as `soak` do.
 package traffic
 
 import (

@@ -1,0 +1,113 @@
+package soak
+
+import (
+	"crypto/tls"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"quorate/conformance/rig"
+)
+
+// step is what an operator does or meets, at a minute of the hour. A trouble hits the leader, unless it hits all in turn.
+type step struct {
+	minute int
+	name   string
+	run    func(*week)
+}
+
+// The last third has no step, so that it shows whether the usage levels off.
+var routine = []step{
+	{3, "rolling restart", (*week).restartAll},
+	{6, "new token", (*week).rotateToken},
+	{9, "new certificates", (*week).renewCertificates},
+	{12, "slow disk", (*week).slowDisk},
+	{16, "full disk", (*week).fillDisk},
+	{20, "new member", (*week).replaceMember},
+	{24, "new view", func(w *week) { w.clicks.replaceView() }},
+	{30, "rolling restart", (*week).restartAll},
+	{34, "backup", (*week).backUp},
+}
+
+func (w *week) restartAll() {
+	w.health.during(func() {
+		for _, m := range w.machines {
+			m.stop()
+			m.start()
+			m.awaitReady()
+		}
+	})
+}
+
+// rotateToken replaces the token of the applications in Python, Go and Rust.
+func (w *week) rotateToken() {
+	old := regexp.MustCompile(`\d+`).FindString(w.shell("quorate token list shop | tail -n 1"))
+	w.shell("quorate token create shop > shop.new; mv shop.new shop.token; sleep 5; quorate token revoke shop %s", old)
+}
+
+func (w *week) renewCertificates() {
+	w.issueCertificates()
+	for i, address := range w.addresses(etcdPort) {
+		renewed, _ := pem.Decode([]byte(w.read(fmt.Sprintf("node-%d.pem", i+1))))
+		rig.Await(w.t, "the node presents its new certificate", func() error {
+			connection, err := tls.Dial("tcp", address, w.tls())
+			if err != nil {
+				return err
+			}
+			defer connection.Close()
+			if !slices.Equal(connection.ConnectionState().PeerCertificates[0].Raw, renewed.Bytes) {
+				return errors.New("it has the old one")
+			}
+			return nil
+		})
+	}
+}
+
+func (w *week) slowDisk() {
+	m, _ := w.leader()
+	w.health.during(func() {
+		tracer := rig.Start(w.t, exec.Command("strace", "-f", "-qq", "-p", fmt.Sprint(m.node.Load().Pid),
+			"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1s"))
+		w.health.lasts("slow_disk")
+		time.Sleep(namedAfter)
+		tracer.Kill()
+	})
+}
+
+func (w *week) fillDisk() {
+	m, _ := w.leader()
+	filler := filepath.Join(m.disk, "filler")
+	w.health.during(func() {
+		// ext4 keeps the blocks that it has allocated before it runs out.
+		require.Error(w.t, exec.Command("fallocate", "--length", diskSize, filler).Run())
+		w.health.lasts("disk_full")
+		time.Sleep(namedAfter)
+		require.NoError(w.t, os.Remove(filler))
+	})
+}
+
+func (w *week) replaceMember() {
+	m, id := w.leader()
+	w.health.during(func() {
+		m.node.Load().Kill()
+		require.NoError(w.t, os.RemoveAll(m.dataDir()))
+		w.health.lasts("node_down")
+		w.shell("quorate cluster replace %s", id)
+		m.start()
+		w.shell("quorate cluster members --until-stable")
+		m.awaitReady()
+	})
+}
+
+func (w *week) backUp() {
+	w.shell("mkdir backups; quorate backup save backups --keep 14")
+	fmt.Println(w.shell("quorate backup verify backups/*.qrb"))
+}
