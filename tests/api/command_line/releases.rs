@@ -1,4 +1,4 @@
-//! The backups of release 0.2 in `tests/fixtures/` stay restorable. Never make them again.
+//! The backups of releases 0.2 and 0.3 in `tests/fixtures/` stay restorable. Never make them again.
 //!
 //! `backup.qrb` is of a real node; `make.sh` shows what it has. Some rows exist only for a few entries, so
 //! the state machine of level 2 wrote `states/` in the middle of random and handwritten logs. The states
@@ -27,7 +27,7 @@ fn fixture(path: &str) -> PathBuf {
 fn backups() -> Vec<PathBuf> {
     let states = fs::read_dir(fixture("0.2.0/states")).expect("it exists");
     let states = states.map(|entry| entry.expect("it is readable").path());
-    states.chain([fixture("0.2.0/backup.qrb")]).collect()
+    states.chain(["0.2.0/backup.qrb", "0.3.0/backup.qrb"].map(fixture)).collect()
 }
 
 fn load(path: &Path) -> Arc<MemoryStore> {
@@ -36,20 +36,30 @@ fn load(path: &Path) -> Arc<MemoryStore> {
     store
 }
 
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn a_node_restores_the_backup_of_release_0_2_with_all_its_data() {
+async fn restore_and_check(release: &str) {
     let base = free_base_port();
     let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
     let script = format!(
         r#"FIXTURE='{}'
         quorate node --data-dir data --listen {client} --peer-listen {peer} --admin-listen 127.0.0.1:0 \
             --initial-cluster 1={peer} --restore "$FIXTURE/backup.qrb" &
-        export QUORATE_TOKEN_FILE=$FIXTURE/admin.token
+        export QUORATE_TOKEN_FILE=$FIXTURE/../0.2.0/admin.token
         source "$FIXTURE/check.sh""#,
-        fixture("0.2.0").display()
+        fixture(release).display()
     );
     Shell::new(&[client]).ok(&script).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_node_restores_the_backup_of_release_0_2_with_all_its_data() {
+    restore_and_check("0.2.0").await;
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_node_restores_the_backup_of_release_0_3_with_all_its_data() {
+    restore_and_check("0.3.0").await;
 }
 
 #[test]
