@@ -141,7 +141,7 @@ fn no_code_of_a_node_plants_a_bug() {
 /// Pages and their sections that name tests or conformance parts: in lists, or in the last column of tables.
 const EVIDENCE: &[(&str, &str)] = &[
     ("benches/balance/README.md", "Comparison with other balancers"),
-    ("docs/comparison.md", "Features"),
+    ("docs/guarantees.md", "Further features"),
     ("docs/guarantees.md", "What always holds"),
     ("docs/guarantees.md", "What it does"),
     ("docs/internals/permission-tests.md", "Known leaks"),

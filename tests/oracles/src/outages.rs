@@ -1,5 +1,5 @@
 //! The same outages for our breaker and for tower-resilience's, both with their defaults.
-//! `docs/guides/resilience.md` explains each difference.
+//! `docs/reference/resilience.md` explains each difference.
 
 use std::future::pending;
 
