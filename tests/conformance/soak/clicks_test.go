@@ -118,9 +118,13 @@ func (c *clicks) replaceView() {
 	// A writer may be late with an earlier click.
 	c.countedFrom += 10 * clicksPerSecond
 	began := time.Now()
-	for strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing") {
-		require.Less(c.t, time.Since(began), 5*rig.Timeout, "the new version does not take over")
-		time.Sleep(time.Second)
+	isReplaced := func() bool { return !strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing") }
+	// On a busy machine, a view reads only a few thousand events a second.
+	for ; !isReplaced(); time.Sleep(time.Second) {
+		if time.Since(began) > max(c.length/3, rig.Timeout) {
+			c.t.Errorf("the new version does not take over:\n%s", c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`))
+			return
+		}
 	}
 	fmt.Printf("    the new version has taken over after %.0f s\n", time.Since(began).Seconds())
 }

@@ -27,14 +27,14 @@ type step struct {
 // The last third has no step, so that it shows whether the usage levels off.
 var routine = []step{
 	{3, "rolling restart", (*week).restartAll},
-	{6, "new token", (*week).rotateToken},
-	{9, "new certificates", (*week).renewCertificates},
-	{12, "slow disk", (*week).slowDisk},
-	{16, "full disk", (*week).fillDisk},
-	{20, "new member", (*week).replaceMember},
-	{24, "new view", func(w *week) { w.clicks.replaceView() }},
-	{30, "rolling restart", (*week).restartAll},
-	{34, "backup", (*week).backUp},
+	{5, "new token", (*week).rotateToken},
+	{7, "new certificates", (*week).renewCertificates},
+	{9, "slow disk", (*week).slowDisk},
+	{13, "full disk", (*week).fillDisk},
+	{17, "new member", (*week).replaceMember},
+	{20, "new view", func(w *week) { w.clicks.replaceView() }},
+	{34, "rolling restart", (*week).restartAll},
+	{36, "backup", (*week).backUp},
 }
 
 func (w *week) restartAll() {
@@ -86,10 +86,11 @@ func (w *week) fillDisk() {
 	m, _ := w.leader()
 	filler := filepath.Join(m.disk, "filler")
 	w.health.during(func() {
-		// ext4 keeps the blocks that it has allocated before it runs out.
-		require.Error(w.t, exec.Command("fallocate", "--length", diskSize, filler).Run())
+		// ext4 keeps the blocks that it has allocated before it runs out. The loop also takes what the node frees.
+		filling := rig.Start(w.t, exec.Command("sh", "-c", `while true; do fallocate --length $0 "$1"; sleep 1; done`, diskSize, filler))
 		w.health.lasts("disk_full")
 		time.Sleep(namedAfter)
+		filling.Kill()
 		require.NoError(w.t, os.Remove(filler))
 	})
 }
