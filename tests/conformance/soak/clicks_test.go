@@ -118,7 +118,9 @@ func (c *clicks) replaceView() {
 	// A writer may be late with an earlier click.
 	c.countedFrom += 10 * clicksPerSecond
 	began := time.Now()
-	isReplaced := func() bool { return !strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing") }
+	isReplaced := func() bool {
+		return !strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing")
+	}
 	// On a busy machine, a view reads only a few thousand events a second.
 	for ; !isReplaced(); time.Sleep(time.Second) {
 		if time.Since(began) > max(c.length/3, rig.Timeout) {
