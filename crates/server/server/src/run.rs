@@ -70,7 +70,8 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
         (None, None) if config.join.is_empty() && !config.initial_cluster.is_empty() => {
             return Err(Error::Start(format!(
                 "the data directory {} is empty: mount its disk, or pass --bootstrap for a new \
-                 cluster whose --initial-cluster has this node's address; a new member starts after `quorate cluster add` or `replace`",
+                 cluster; a founder's address must be in --initial-cluster, and a new member \
+                 starts after `quorate cluster add` or `replace`",
                 path.display()
             )));
         }

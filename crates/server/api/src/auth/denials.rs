@@ -5,6 +5,12 @@ use std::net::IpAddr;
 use quorate_metrics::{Metrics, Subject};
 use quorate_net::{Denial, DenialKind, DenialLog};
 use quorate_proto::command::v1::{Reason, Refusal};
+use quorate_runtime::Clock;
+use quorate_types::LogLimit;
+
+/// How many calls that have ended with their credential are logged each second, and at once.
+const ENDED_PER_SECOND: u32 = 10;
+const ENDED_BURST: u32 = 100;
 
 /// A call as the log names it.
 #[derive(Clone, Copy, Debug)]
@@ -16,19 +22,30 @@ pub(crate) struct Label {
     pub(crate) login: Option<Subject>,
     /// Whether the client has sent a JWT, which names the user in place of the login.
     pub(crate) has_jwt: bool,
-    /// Whether it is a stream or a waiting call that was allowed until now.
-    pub(crate) is_open: bool,
+    /// For a stream or a waiting call, the user whose credential has allowed it until now.
+    pub(crate) open_for: Option<Subject>,
 }
 
 impl Label {
     pub(crate) const fn new(call: &'static str, from: Option<IpAddr>) -> Self {
-        Self { call, from, login: None, has_jwt: false, is_open: false }
+        Self { call, from, login: None, has_jwt: false, open_for: None }
     }
 }
 
 /// The denials of a node.
-#[derive(Debug, Default)]
-pub(crate) struct Denials(DenialLog);
+#[derive(Debug)]
+pub(crate) struct Denials {
+    log: DenialLog,
+    ended_lines: LogLimit,
+    clock: Clock,
+}
+
+impl Default for Denials {
+    fn default() -> Self {
+        let ended_lines = LogLimit::new(ENDED_PER_SECOND, ENDED_BURST);
+        Self { log: DenialLog::default(), ended_lines, clock: Clock::start() }
+    }
+}
 
 impl Denials {
     /// Reports a refusal if permissions or quotas have caused it.
@@ -48,10 +65,16 @@ impl Denials {
             Reason::RateLimited => "rate",
             _ => return,
         };
-        let Label { call, from, login, has_jwt, is_open } = label;
+        let Label { call, from, login, has_jwt, open_for } = label;
         // Tokens expire and are rotated. A client that lacks the next one is denied at its next call.
-        if is_open && denial.reason() == Reason::Unauthenticated {
-            tracing::debug!(user, call, "an open call has ended with its credential");
+        if let Some(user) = open_for
+            && is_enforced
+            && denial.reason() == Reason::Unauthenticated
+        {
+            if let Some(left_out) = self.ended_lines.pass(self.clock.now()) {
+                let (user, from) = (user.to_text(), from.map(tracing::field::display));
+                tracing::info!(user, from, call, left_out, "call ended with its credential");
+            }
             return;
         }
         metrics.record_denial(kind, is_enforced);
@@ -71,7 +94,7 @@ impl Denials {
             Some((cause, _)) if denial.reason() == Reason::RateLimited => cause,
             _ => denial.message.as_str(),
         };
-        self.0.log(Denial { kind, user, from, call, reason });
+        self.log.log(Denial { kind, user, from, call, reason });
     }
 }
 
@@ -81,17 +104,19 @@ mod tests {
 
     #[test]
     fn an_open_call_that_ends_with_its_credential_is_no_denial() {
-        let is_reported = |is_open, reason| {
+        let is_counted = |open_for, reason, is_enforced| {
             let metrics = Metrics::new();
             let before = denial_lines(&metrics);
-            let label = Label { is_open, ..Label::new("/Watch", None) };
+            let label = Label { open_for, ..Label::new("/Watch", None) };
             let denial = quorate_proto::refusal(reason, "it was revoked");
-            Denials::default().report(&metrics, "shop", label, &denial, true);
+            Denials::default().report(&metrics, "", label, &denial, is_enforced);
             denial_lines(&metrics) != before
         };
-        assert!(!is_reported(true, Reason::Unauthenticated));
-        assert!(is_reported(false, Reason::Unauthenticated));
-        assert!(is_reported(true, Reason::PermissionDenied));
+        let shop = Some(Subject::new(b"shop"));
+        assert!(!is_counted(shop, Reason::Unauthenticated, true));
+        assert!(is_counted(None, Reason::Unauthenticated, true), "it is new, or had no user");
+        assert!(is_counted(shop, Reason::Unauthenticated, false), "it continues");
+        assert!(is_counted(shop, Reason::PermissionDenied, true));
     }
 
     fn denial_lines(metrics: &Metrics) -> String {

@@ -12,6 +12,7 @@ use crate::{
     auth::{authorizer::Authorizer, denials::Label, principal::Principal},
     peers::Pending,
 };
+use quorate_metrics::Subject;
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_replica::streaming::Guard;
 use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights, View};
@@ -48,7 +49,11 @@ impl CallGuard {
         };
         if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
             let authorization = authorizer.authorize(view, &rights, &**request)?;
-            let what = Label { is_open: self.is_open.load(Relaxed), ..*what };
+            let open_for = allowed
+                .as_ref()
+                .filter(|before| self.is_open.load(Relaxed) && before.is_known())
+                .map(|before| Subject::new(before.user().as_bytes()));
+            let what = Label { open_for, ..*what };
             authorizer.enforce(&rights, authorization, what)?;
             *allowed = Some(rights);
         }
