@@ -19,7 +19,9 @@ import (
 const (
 	clicksPerSecond, clickWriters = 1500, 64
 	pages                         = 100
-	byVisitor                     = "MATERIALIZED VIEW visitors %s AS SELECT visitor, COUNT(*) AS clicks, SUM(number) AS total %s FROM clicks GROUP BY visitor"
+	// An append that is late is overtaken by at most so many.
+	clicksInFlightMax = 10 * clicksPerSecond
+	byVisitor         = "MATERIALIZED VIEW visitors %s AS SELECT visitor, COUNT(*) AS clicks, SUM(number) AS total %s FROM clicks GROUP BY visitor"
 )
 
 // clicks is the Go worker. It holds a lock, and appends numbered events with its fencing token, one in each call.
@@ -94,29 +96,39 @@ func (c *clicks) record(wait time.Duration) {
 }
 
 // latency has milliseconds for each second. A second without an answer has those of the one before.
-type latency struct{ median, percentile99 []float64 }
+type latency struct {
+	median, percentile99 []float64
+	longest              time.Duration
+}
 
 func (c *clicks) latencies() (l latency) {
-	var median, percentile99, longest time.Duration
+	var median, percentile99 time.Duration
 	for _, waits := range c.waits {
 		if slices.Sort(waits); waits != nil {
-			median, percentile99, longest = waits[len(waits)/2], waits[len(waits)*99/100], max(longest, waits[len(waits)-1])
+			median, percentile99, l.longest = waits[len(waits)/2], waits[len(waits)*99/100], max(l.longest, waits[len(waits)-1])
 		}
 		l.median, l.percentile99 = append(l.median, median.Seconds()*1000), append(l.percentile99, percentile99.Seconds()*1000)
-	}
-	fmt.Printf("%d clicks; the longest took %v\n", c.acknowledged.Load(), longest)
-	for sixth := range 6 {
-		fmt.Printf("sixth %d: median %.1f ms, 99th percentile %.1f ms\n", sixth+1, mean(part(l.median, sixth, 6)), mean(part(l.percentile99, sixth, 6)))
 	}
 	return l
 }
 
-// replaceView adds a column. Retention has removed the first clicks, so the new version lacks them.
+func (l latency) test(t *testing.T, length time.Duration) {
+	fmt.Println("the longest append took", l.longest)
+	for sixth := range 6 {
+		fmt.Printf("sixth %d: median %.1f ms, 99th percentile %.1f ms\n", sixth+1, mean(part(l.median, sixth, 6)), mean(part(l.percentile99, sixth, 6)))
+	}
+	// Each trouble lasts longer, so none can have stopped the writes.
+	require.Less(t, l.longest, namedAfter)
+	if length >= shortestChecked {
+		require.Less(t, mean(part(l.median, 5, 6)), 1.5*mean(part(l.median, 4, 6)), "the latency grows")
+	}
+}
+
+// replaceView checks the view, and adds a column. Retention has removed the first clicks, so the new version lacks them.
 func (c *clicks) replaceView() {
+	c.t.Run("the first version of the view equals a recount", func(t *testing.T) { c.recount(t, "visitors", c.visitors, 0) })
 	c.shell(`quorate sql -e "CREATE OR REPLACE %s"`, fmt.Sprintf(byVisitor, "WITH ('on-trimmed' = 'skip')", ", MIN(number) AS earliest"))
-	c.countedFrom = c.next.Load() - c.retained
-	// A writer may be late with an earlier click.
-	c.countedFrom += 10 * clicksPerSecond
+	c.countedFrom = max(c.next.Load()-c.retained+clicksInFlightMax, 0)
 	began := time.Now()
 	isReplaced := func() bool {
 		return !strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing")
@@ -132,6 +144,7 @@ func (c *clicks) replaceView() {
 }
 
 func (c *clicks) testRate(t *testing.T) {
+	fmt.Println(c.acknowledged.Load(), "clicks")
 	require.Equal(t, c.next.Load(), c.acknowledged.Load())
 	require.GreaterOrEqual(t, float64(c.acknowledged.Load()), 5_000_000*time.Since(c.start).Hours())
 }
@@ -143,30 +156,40 @@ func (c *clicks) testLock(t *testing.T) {
 }
 
 func (c *clicks) testViews(t *testing.T) {
-	end := c.next.Load()
-	var position uint64
+	require.EqualValues(t, c.next.Load(), c.last(t).Version, "the version of the last click")
+	c.recount(t, "pages", pages, 0)
+	c.recount(t, "visitors", c.visitors, c.countedFrom)
+}
+
+func (c *clicks) last(t *testing.T) (last quorate.RecordedEvent) {
 	for event, err := range c.quorate.Events.Read(t.Context(), "clicks", quorate.Backwards(), quorate.MaxEvents(1)) {
 		require.NoError(t, err)
-		require.EqualValues(t, end, event.Version, "the version of the last click")
-		position = event.Position
+		last = event
 	}
-	for view, keys := range map[string]int64{"pages": pages, "visitors": c.visitors} {
-		var rows int64
-		for found, err := range c.quorate.SQL.Lookup(t.Context(), view, quorate.MinPosition(position)) {
-			require.NoError(t, err)
-			var row struct{ Page, Visitor, Earliest, Clicks, Total int64 }
-			require.NoError(t, found.Decode(&row))
-			first := max(row.Page, row.Earliest)
-			var clicks, total int64
-			for number := first; number < end; number += keys {
-				clicks, total = clicks+1, total+number
-			}
-			lacksRetained := view == "visitors" && first-keys >= max(c.countedFrom, 0)
-			if row.Page+row.Visitor != rows || row.Clicks != clicks || row.Total != total || lacksRetained {
-				t.Fatalf("row %d of %s is %s; a recount has %d clicks with the total %d", rows, view, found.JSON, clicks, total)
-			}
-			rows++
+	return last
+}
+
+// recount requires that each row has the clicks of its key without a gap, from the number `from` or earlier. Once the
+// writers have stopped, it must have all until the end.
+func (c *clicks) recount(t *testing.T, view string, keys, from int64) {
+	last := c.last(t)
+	until := int64(last.Version)
+	if c.working.Err() == nil {
+		until -= clicksInFlightMax
+	}
+	var key int64
+	for found, err := range c.quorate.SQL.Lookup(t.Context(), view, quorate.MinPosition(last.Position)) {
+		require.NoError(t, err)
+		var row struct{ Page, Visitor, Earliest, Clicks, Total int64 }
+		require.NoError(t, found.Decode(&row))
+		first := max(key, row.Earliest)
+		next := first + row.Clicks*keys
+		isKey := row.Page+row.Visitor == key && first%keys == key
+		isComplete := first-keys < from && next >= until && next-keys < c.next.Load()
+		if !isKey || !isComplete || row.Total != row.Clicks*(first+next-keys)/2 {
+			t.Fatalf("row %d of %s is %s, after %d clicks", key, view, found.JSON, last.Version)
 		}
-		require.Equal(t, keys, rows, "the rows of %s", view)
+		key++
 	}
+	require.Equal(t, keys, key, "the rows of %s", view)
 }

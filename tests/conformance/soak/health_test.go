@@ -81,6 +81,10 @@ func (h *health) problems() (found []string) {
 func (h *health) during(cause func()) {
 	began := time.Now()
 	cause()
+	h.endTrouble(began)
+}
+
+func (h *health) endTrouble(began time.Time) {
 	ended := time.Now()
 	rig.Await(h.t, "the status is clean", func() error {
 		time.Sleep(time.Second)

@@ -3,12 +3,14 @@ package soak
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -136,8 +138,14 @@ func (k *kafka) consume(ctx context.Context, client *kgo.Client) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		// The client recovers by itself, or else makes no progress.
-		fetches.EachError(func(_ string, _ int32, err error) { fmt.Println("    Kafka's consumer continues after:", err) })
+		// The client repeats what a fault explains, and reports only the rest. It rejoins its group by itself.
+		for _, failure := range fetches.Errors() {
+			var session *kgo.ErrGroupSession
+			if !errors.As(failure.Err, &session) || errors.Is(failure.Err, kerr.GroupAuthorizationFailed) {
+				return failure.Err
+			}
+			fmt.Println("    Kafka's consumer continues after:", failure.Err)
+		}
 		for _, record := range fetches.Records() {
 			var click struct{ Number int64 }
 			if err := json.Unmarshal(record.Value, &click); err != nil {
@@ -157,4 +165,7 @@ func (k *kafka) consume(ctx context.Context, client *kgo.Client) error {
 
 func (k *kafka) test(t *testing.T) {
 	rig.Await(t, "the consumer has each click", func() error { return expect(k.consumed.Load(), k.clicks.acknowledged.Load()) })
+	// The columns are the topic, the partition, the committed offset and the end.
+	committed := fmt.Sprintf(`quorate events groups describe auditors --kafka | grep -E '^clicks +0 +%d +%[1]d '`, k.consumed.Load())
+	rig.Await(t, "the group has committed the end", func() error { return k.clicks.command(committed).Run() })
 }

@@ -49,7 +49,7 @@ func TestRandomFaults(t *testing.T) {
 	usage.stop()
 	s.Finish()
 	t.Run("the native traffic has used batches", s.TestBatches)
-	t.Run("memory, disk and descriptors level off", func(t *testing.T) { usage.testLevel(t, length, 3) })
+	t.Run("memory, disk and descriptors level off", func(t *testing.T) { usage.testLevel(t, length, 3, 1.15) })
 }
 
 // injectFault applies one random fault for 1 to 6 seconds, waits until the cluster has recovered, and describes it.

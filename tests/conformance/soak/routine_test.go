@@ -2,14 +2,12 @@ package soak
 
 import (
 	"crypto/tls"
-	"encoding/pem"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -55,20 +53,26 @@ func (w *week) rotateToken() {
 
 func (w *week) renewCertificates() {
 	w.issueCertificates()
-	for i, address := range w.addresses(etcdPort) {
-		renewed, _ := pem.Decode([]byte(w.read(fmt.Sprintf("node-%d.pem", i+1))))
-		rig.Await(w.t, "the node presents its new certificate", func() error {
-			connection, err := tls.Dial("tcp", address, w.tls())
-			if err != nil {
-				return err
-			}
-			defer connection.Close()
-			if !slices.Equal(connection.ConnectionState().PeerCertificates[0].Raw, renewed.Bytes) {
-				return errors.New("it has the old one")
-			}
-			return nil
-		})
+	for _, m := range w.machines {
+		w.awaitCertificate(m, etcdPort, "node.pem")
+		w.awaitCertificate(m, peerPort, "peer.pem")
 	}
+}
+
+// awaitCertificate waits until a port presents the certificate in a file of its machine.
+func (w *week) awaitCertificate(m *machine, port int, name string) {
+	own, err := tls.LoadX509KeyPair(filepath.Join(m.etc, name), filepath.Join(m.etc, strings.Replace(name, ".pem", "-key.pem", 1)))
+	require.NoError(w.t, err)
+	rig.Await(w.t, "the node presents its new "+name, func() error {
+		// The comparison replaces the verification.
+		config := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{own}}
+		connection, err := tls.Dial("tcp", fmt.Sprint(m.address(), ":", port), config)
+		if err != nil {
+			return err
+		}
+		defer connection.Close()
+		return expect(connection.ConnectionState().PeerCertificates[0].Equal(own.Leaf), true)
+	})
 }
 
 func (w *week) slowDisk() {

@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -78,7 +79,10 @@ func (s *shop) test(t *testing.T) {
 		`quorate sql -e "SELECT CAST(sold AS BIGINT) AS sold FROM totals"`:                `{"sold":%d}`,
 		`quorate kv get report`: `{"tea": %d}`,
 	} {
-		rig.Await(t, script, func() error { return expect(s.shell("%s", script), fmt.Sprintf(expected, placed)) })
+		rig.Await(t, script, func() error {
+			output, err := s.command(script).Output()
+			return errors.Join(err, expect(strings.TrimSpace(string(output)), fmt.Sprintf(expected, placed)))
+		})
 	}
 	require.EqualValues(t, 1, s.countInLog(s.reports[0], "holding")+s.countInLog(s.reports[1], "holding"), "the holders of the report's lock")
 }

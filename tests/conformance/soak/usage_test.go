@@ -15,12 +15,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-const (
-	// The last part of a run may exceed the part before it by this factor.
-	tolerance = 1.15
-	// Caches, and the request ids of 10 minutes, must have reached their level before these parts.
-	shortestChecked = 30 * time.Minute
-)
+// Caches, and the request ids of 10 minutes, must have reached their level before the parts that are compared.
+const shortestChecked = 30 * time.Minute
 
 type process struct {
 	pid     int
@@ -80,17 +76,19 @@ func (u *usage) latest() string {
 	return strings.Join(nodes, "; ")
 }
 
-// testLevel divides the run into equal parts, and compares the last two.
-func (u *usage) testLevel(t *testing.T, length time.Duration, parts int) {
+// testLevel divides the run into equal parts. The last may exceed the one before by the factor `tolerance`.
+func (u *usage) testLevel(t *testing.T, length time.Duration, parts int, tolerance float64) {
 	growth := func(values []float64, summary func([]float64) float64) float64 {
 		return summary(part(values, parts-1, parts)) / summary(part(values, parts-2, parts))
 	}
-	// This node has started with nothing a part before those two, and leaks steadily.
-	leaking := make([]float64, 100*parts)
-	for i := range 300 {
-		leaking[len(leaking)-300+i] = float64(i)
+	leaking := slices.Clone(u.nodes[0].memory)
+	for i := range leaking {
+		// In each part, it leaks two thirds of the mean.
+		leaking[i] += mean(u.nodes[0].memory) * 2 / 3 * float64(parts*i) / float64(len(leaking))
 	}
-	assert.Greater(t, growth(leaking, mean), tolerance, "the checker accepts a leak")
+	if length >= shortestChecked {
+		assert.Greater(t, growth(leaking, mean), tolerance, "the checker accepts a leak")
+	}
 
 	for i, node := range u.nodes {
 		// The log grows and shrinks by whole files, so a mean of the disk would depend on where a part begins.

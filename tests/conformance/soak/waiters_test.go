@@ -66,7 +66,7 @@ func (s *waiters) test(t *testing.T) {
 	}
 	assert.NoError(t, s.holder.Context().Err(), "the lock is lost")
 	assert.NoError(t, s.holder.Release(t.Context()))
-	s.shell(`quorate kv put quiet now; echo '{"type":"Woken"}' | quorate events append quiet`)
+	require.NoError(t, s.command(`quorate kv put quiet now; echo '{"type":"Woken"}' | quorate events append quiet`).Run())
 	for name, end := range s.ends {
 		select {
 		case err := <-end:

@@ -21,7 +21,7 @@ import (
 	"quorate/conformance/rig"
 )
 
-const etcdPort, kafkaPort = 7431, 7441
+const peerPort, etcdPort, kafkaPort = 7411, 7431, 7441
 
 func TestMain(m *testing.M) { rig.Isolated(m) }
 
@@ -44,8 +44,7 @@ func TestWeek(t *testing.T) {
 	start := time.Now()
 	w := &week{deployment: deploy(t), length: time.Duration(rig.Setting(t, "SOAK_MINUTES", 60)) * time.Minute, progress: map[string]func() int64{}}
 	w.health = watchHealth(w.deployment)
-	w.health.during(func() {})
-	w.health.troubles[0].began = start
+	w.health.endTrouble(start) // The first node to start misses the others.
 	working, stopWork := context.WithCancel(t.Context())
 	w.working = working
 	t.Cleanup(w.workers.Wait)
@@ -72,25 +71,30 @@ func TestWeek(t *testing.T) {
 		step.run(w)
 		w.awaitProgress()
 	}
+	if w.length >= shortestChecked {
+		assert.Less(t, time.Since(start), w.length*2/3, "the routine has lasted into the last third")
+	}
 	time.Sleep(time.Until(start.Add(w.length)))
 	w.awaitProgress()
 	usage.stop()
 	stopWork()
 	w.workers.Wait()
 	w.health.stop()
-	require.NoError(t, os.WriteFile(filepath.Join(os.Getenv("WORK"), "week.svg"), plot(usage, w.clicks.latencies(), marks), 0o644))
+	latency := w.clicks.latencies()
+	require.NoError(t, os.WriteFile(filepath.Join(os.Getenv("WORK"), "week.svg"), plot(usage, latency, marks), 0o644))
 
 	t.Run("the status is clean except for troubles", w.health.testStatuses)
 	t.Run("the cluster has kept up with five million writes an hour", w.clicks.testRate)
 	t.Run("the views equal a recount", w.clicks.testViews)
 	t.Run("the lock has had one holder", w.clicks.testLock)
-	t.Run("the Kafka consumer has got each click once", kafka.test)
+	t.Run("the Kafka consumer has found each click at one offset", kafka.test)
 	t.Run("each order is stored, shipped and counted once", shop.test)
 	t.Run("the etcd client has its lock and each of its writes", etcd.test)
 	t.Run("those who only waited wake up", waiters.test)
 	t.Run("all nodes and the archive have the same state", w.testCopies)
 	t.Run("a healthy cluster logs no warning", w.health.testLogs)
-	t.Run("memory, disk and descriptors level off", func(t *testing.T) { usage.testLevel(t, w.length, 6) })
+	t.Run("memory, disk and descriptors level off", func(t *testing.T) { usage.testLevel(t, w.length, 6, 1.1) })
+	t.Run("writes never stop, and their latency levels off", func(t *testing.T) { latency.test(t, w.length) })
 }
 
 func (w *week) createUsers() {
