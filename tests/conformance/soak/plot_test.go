@@ -32,7 +32,7 @@ type panel struct {
 func plot(u *usage, l latency, marks []mark) []byte {
 	panels := []panel{
 		{title: "Resident memory of each node, MB"}, {title: "Data directory, MB"}, {title: "Open descriptors"},
-		{"An append through the proxy: median and 99th percentile, ms", [][]float64{l.median, l.percentile99}},
+		{"Median time of an append, ms", [][]float64{l.median}}, {"Its 99th percentile, ms", [][]float64{l.percentile99}},
 	}
 	for _, node := range u.nodes {
 		for i, line := range [][]float64{node.memory, node.disk, node.descriptors} {
