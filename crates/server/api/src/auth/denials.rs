@@ -72,7 +72,8 @@ impl Denials {
             && denial.reason() == Reason::Unauthenticated
         {
             if let Some(left_out) = self.ended_lines.pass(self.clock.now()) {
-                let (user, from) = (user.to_text(), from.map(tracing::field::display));
+                let user = user.to_text();
+                let from = from.map(tracing::field::display);
                 tracing::info!(user, from, call, left_out, "call ended with its credential");
             }
             return;
