@@ -41,6 +41,8 @@ def test_the_first_starter_fails_with_the_story_of_the_readme_and_its_solution_p
 def test_the_report_job_of_the_tutorial_passes_only_with_its_fencing_token(tmp_path: Path) -> None:
     orders, verify = blocks("laboratory/your-program.md")
     [report] = blocks("tutorial/3-lock.md")
+    # The job fails without the stream, so the copies must wait for this late workload.
+    orders = "import time\ntime.sleep(1)\n" + orders
     files = {"orders.py": orders, "verify.py": verify, "good.py": report, "bad.py": report.replace(", lock=lock", "")}
     for name, text in files.items():
         (tmp_path / name).write_text(text)
