@@ -25,6 +25,7 @@ use crate::{
     LIMIT, PROGRAM,
     cli::Cli,
     eventually,
+    kafka::sticky::Broker,
     limits::unread::{framed, send},
     raw_grpc::Node,
     settle,
@@ -161,6 +162,18 @@ async fn each_listener_closes_a_silent_connection_and_one_with_an_endless_head()
         join_all(stalled.into_iter().map(closed)).await;
     };
     join_all(listeners(&cluster, 1).into_iter().map(check)).await;
+}
+
+#[tokio::test]
+async fn a_connection_stays_open_after_a_request_that_is_shorter_than_the_preface_of_http2() {
+    let cluster = Cluster::builder(1).kafka().settings("handshake_timeout = '2s'").start().await;
+    let address = cluster.kafka_address(1);
+    let mut broker = Broker::at(address).await;
+    // This request has 23 bytes.
+    assert_eq!(broker.brokers().await, Some(vec![1]));
+    // The time limit of a later, silent connection passes.
+    closed(TcpStream::connect(address).await.expect("the node listens")).await;
+    assert_eq!(broker.brokers().await, Some(vec![1]));
 }
 
 #[tokio::test]

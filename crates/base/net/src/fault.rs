@@ -85,7 +85,7 @@ impl Fault {
             Self::CertificateDemanded => "the node requires a client certificate",
             Self::Distrusted => "the peer does not trust the certificate presented to it",
             Self::OwnExpired => "the certificate presented to the peer has expired",
-            Self::TooSlow => "the TLS handshake timed out",
+            Self::TooSlow => "the TLS handshake or the first bytes took too long",
             Self::Closed => "the connection was closed during the TLS handshake",
             Self::Protocol => "no TLS version or protocol in common",
         }

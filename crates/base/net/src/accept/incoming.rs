@@ -27,7 +27,7 @@ use tonic::transport::server::Connected;
 use super::{
     authority::AuthorityMask,
     budget::Source,
-    first_bytes::{FirstBytes, TLS_HANDSHAKE},
+    first_bytes::{FirstBytes, H2_METHOD, TLS_HANDSHAKE},
     gather::{Gather, Writer},
     listener::ListenOptions,
     listener::ListenerShared,
@@ -59,12 +59,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many bytes of a rejected client are read, so that it receives the reason.
 const LINGER_BYTES_MAX: u64 = 64 << 10;
-
-/// The first byte of HTTP/2 in plaintext.
-const H2_PREFACE: u8 = b'P';
-
-/// The start of the preface of HTTP/2, with which no request of HTTP/1.1 begins.
-const H2_METHOD: [u8; 3] = *b"PRI";
 
 /// The response to HTTP/2 in plaintext: empty SETTINGS, then GOAWAY with INADEQUATE_SECURITY and
 /// the reason as text, which gRPC clients show.
@@ -258,7 +252,7 @@ async fn handshake(
     }
     if first[0] != TLS_HANDSHAKE {
         shared.refuse(from, Fault::Plaintext, "");
-        if first[0] == H2_PREFACE {
+        if first[0] == H2_METHOD[0] {
             close_lingering(tcp, TLS_DEMANDED).await;
         }
         return None;
