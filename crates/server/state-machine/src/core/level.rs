@@ -18,7 +18,7 @@ use quorate_proto::command::v1::{Command, command::Op};
 pub const FEATURE_LEVEL: u32 = 3;
 
 /// The newest level that a release has. Higher ones may change in place, as CONTRIBUTING.md shows.
-pub const RELEASED_LEVEL: u32 = 2;
+pub const RELEASED_LEVEL: u32 = 3;
 
 /// The draft of each level from [`FIRST_LEVEL`] on. Each change of an unreleased level takes the next number, and a
 /// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
