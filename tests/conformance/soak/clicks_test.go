@@ -133,9 +133,8 @@ func (c *clicks) replaceView() {
 	isReplaced := func() bool {
 		return !strings.Contains(c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`), "replacing")
 	}
-	// On a busy machine, a view reads only a few thousand events a second.
 	for ; !isReplaced(); time.Sleep(time.Second) {
-		if time.Since(began) > max(c.length/3, rig.Timeout) {
+		if time.Since(began) > max(c.length/6, rig.Timeout) {
 			c.t.Errorf("the new version does not take over:\n%s", c.shell(`quorate sql -e "SHOW MATERIALIZED VIEWS"`))
 			return
 		}

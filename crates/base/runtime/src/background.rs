@@ -4,10 +4,6 @@
 //! replaces it, so the number of jobs that run at a time never changes. New jobs and paused ones
 //! each get half of the time: a short job does not wait for a whole round of long ones. Jobs belong
 //! to groups, and groups take turns, so that many jobs of one group do not delay another.
-//!
-//! Even with a low priority, a busy thread gets a tenth of a processor, and delays others until its
-//! slice ends. So jobs measure how long they wait for a processor, and work that can wait is then
-//! throttled.
 
 use std::{
     cell::RefCell,
@@ -28,21 +24,10 @@ const STACK_BYTES: usize = 64 << 20;
 /// How long a job runs before it should yield.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
-/// On an idle machine, a job waits for a processor no longer than this plus a quarter of its
-/// processor time. A longer wait means that other threads need the processors.
-const IDLE_WAIT_MAX: Duration = Duration::from_micros(200);
-
-/// After a longer wait, work is throttled for this multiple of the excess.
-const THROTTLE_FACTOR: u32 = 4;
-
-/// The throttling ends at most this far in the future.
-const THROTTLE_MAX: Duration = Duration::from_millis(250);
-
 /// A job that has not started.
 struct Job {
     run: Box<dyn FnOnce() + Send>,
     group: u16,
-    queued_at: Instant,
 }
 
 /// A queue in which groups take turns.
@@ -115,10 +100,6 @@ struct Queues {
     paused: RoundRobin<mpsc::Sender<()>>,
     /// New jobs have priority over paused ones until this time.
     resume_at: Option<Instant>,
-    /// The end of the throttling; see [`Background::rest_until`].
-    rest_until: Option<Instant>,
-    /// When a job last ended or paused.
-    freed_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -159,16 +140,9 @@ impl Background {
         let mut queues = lock(&self.pool.queues);
         // A pool that was started in a simulation is closed and has no threads, so it drops the job.
         if !queues.is_closed {
-            queues.new.push(group, Job { run: Box::new(job), group, queued_at: Instant::now() });
+            queues.new.push(group, Job { run: Box::new(job), group });
             self.pool.changed.notify_one();
         }
-    }
-
-    /// Until when work that can wait should queue no job, because the processors are busy with other
-    /// threads. It is at most 250 ms ahead.
-    #[must_use]
-    pub fn rest_until(&self) -> Option<Instant> {
-        lock(&self.pool.queues).rest_until.filter(|until| *until > Instant::now())
     }
 
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
@@ -192,30 +166,6 @@ impl Background {
 }
 
 impl Queues {
-    /// Records the end of a job that has `used` this much processor time. Extends the throttling if
-    /// the job has waited for a processor longer than it would on an idle machine.
-    fn record_end(&mut self, queued_at: Instant, used: Duration, now: Instant) {
-        // The wait for other jobs says nothing about the machine's load, so it does not count.
-        let runnable_at = match self.freed_at {
-            Some(freed_at) => freed_at.max(queued_at),
-            None => queued_at,
-        };
-        self.freed_at = Some(now);
-
-        let elapsed = now - runnable_at;
-        let elapsed_if_idle = used + used / 4 + IDLE_WAIT_MAX;
-        let excess = elapsed.saturating_sub(elapsed_if_idle);
-        if !excess.is_zero() {
-            self.extend_throttling(excess * THROTTLE_FACTOR, now);
-        }
-    }
-
-    fn extend_throttling(&mut self, extension: Duration, now: Instant) {
-        let current_end = self.rest_until.unwrap_or(now).max(now);
-        let latest_end = now + THROTTLE_MAX;
-        self.rest_until = Some(latest_end.min(current_end + extension));
-    }
-
     /// Resumes the next paused job by dropping its sender. Returns whether there was one.
     fn resume_paused_job(&mut self) -> bool {
         self.paused.pop().is_some()
@@ -225,18 +175,6 @@ impl Queues {
     fn is_idle(&self) -> bool {
         self.new.is_empty() && self.paused.is_empty() && !self.is_closed
     }
-}
-
-/// The processor time of the calling thread.
-#[cfg(unix)]
-fn processor_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
-}
-
-#[cfg(target_os = "wasi")]
-fn processor_time() -> Duration {
-    unreachable!("WASI cannot start the threads that call this")
 }
 
 impl PoolState {
@@ -255,13 +193,8 @@ impl PoolState {
 
     fn run(self: &Arc<Self>, job: Job) {
         let slice_began_at = Instant::now();
-        let used_before = processor_time();
         CURRENT.set(Some(RunningJob { pool: Arc::clone(self), group: job.group, slice_began_at }));
         let _logged = catch_unwind(AssertUnwindSafe(job.run));
-
-        let mut queues = lock(&self.queues);
-        let used = processor_time() - used_before;
-        queues.record_end(job.queued_at, used, Instant::now());
     }
 
     /// Waits for a new job. Returns `None` if the calling thread must end: a paused job has replaced
@@ -294,7 +227,6 @@ impl PoolState {
         queues.paused.push(group, sender);
         // New jobs get as much time as this slice took, which is their half.
         queues.resume_at = Some(Instant::now() + used.max(TIME_SLICE));
-        queues.freed_at = Some(Instant::now());
         drop(queues);
         self.changed.notify_one();
         let _disconnected = resumed.recv();
@@ -319,22 +251,6 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     use super::*;
-
-    #[test]
-    fn only_waiting_for_a_processor_calls_for_a_rest() {
-        let start = Instant::now();
-        let mut queues = Queues::default();
-        let at = |micros| start + Duration::from_micros(micros);
-        let work = Duration::from_millis(4);
-        queues.record_end(at(0), work, at(5_200));
-        // The second job has waited for the first.
-        queues.record_end(at(0), work, at(10_000));
-        assert_eq!(queues.rest_until, None);
-        queues.record_end(at(20_000), work, at(27_200));
-        assert_eq!(queues.rest_until, Some(at(35_200)));
-        queues.record_end(at(30_000), work, at(9_000_000));
-        assert_eq!(queues.rest_until, Some(at(9_250_000)));
-    }
 
     #[test]
     fn many_jobs_of_one_group_do_not_delay_another() {

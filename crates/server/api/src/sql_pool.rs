@@ -135,11 +135,6 @@ impl Pool {
         })
     }
 
-    /// Until when a query that is catching up leaves the processors to requests.
-    pub(crate) fn rest_until(&self) -> Option<Instant> {
-        self.0.threads.rest_until()
-    }
-
     /// Drops a value that is large or deeply nested.
     pub fn discard(&self, value: impl Send + 'static) {
         self.0.threads.spawn(Tenant::UNLIMITED.id(), move || drop(value));

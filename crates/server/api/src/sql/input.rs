@@ -157,8 +157,6 @@ impl Input {
                 sleep_until(since + IDLE_DELAY).await;
                 self.wait(index).await;
             }
-        } else if let Some(until) = self.pool.rest_until() {
-            sleep_until(until).await;
         }
         // Events after this head are recorded at its time or later.
         let head = self.head().await?;

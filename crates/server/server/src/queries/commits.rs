@@ -1,6 +1,6 @@
 //! Proposes the commands of a node's persistent queries.
 //!
-//! The node has one entry in flight, and waits after it, so that the writes of clients come first.
+//! The node has one entry in flight, and waits after it, so that clients have the log half of the time.
 //! Tenants take turns. The commits that wait meanwhile share the next entry.
 
 use std::sync::{Arc, Mutex};
@@ -26,20 +26,14 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a proposal has failed, as without a leader or with a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The longest delay after an entry.
+/// The delay after an entry is as long as the entry took, and at most this.
 const DELAY_MAX: Duration = Duration::from_millis(250);
-
-/// The delay after an entry is as long as the entry took. After a large one in a busy log, it is this
-/// many times as long.
-const BUSY_DELAY_FACTOR: u32 = 9;
 
 /// The size from which an entry is large, in bytes.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// The log is busy if it grows by more entries than this during an entry and the delay before it.
-const BUSY_ENTRIES: u64 = 8;
-
-/// If the log grows by no more entries than this, the next entry follows at once.
+/// If the log grows by no more entries than this during a small entry and the delay before it, the
+/// next entry follows at once.
 const IDLE_ENTRIES: u64 = 2;
 
 /// A commit that any owner may take along.
@@ -152,13 +146,12 @@ impl Proposer {
         let outcome = self.node.propose(op, Some(began + ATTEMPT_TIMEOUT)).await;
 
         let is_large = is_part || bytes >= LARGE_BYTES;
-        let factor = match self.index().saturating_sub(index) {
-            grown if is_large && grown > BUSY_ENTRIES => BUSY_DELAY_FACTOR,
-            grown if !is_large && grown <= IDLE_ENTRIES => 0,
-            _ => 1,
+        let is_log_idle = self.index().saturating_sub(index) <= IDLE_ENTRIES;
+        let delay = match outcome {
+            Ok(_) if is_log_idle && !is_large => Duration::ZERO,
+            Ok(_) => DELAY_MAX.min(began.elapsed()),
+            Err(_) => RETRY_INTERVAL,
         };
-        let delay =
-            if outcome.is_ok() { DELAY_MAX.min(began.elapsed() * factor) } else { RETRY_INTERVAL };
         *lock(&self.next_start) = Instant::now() + delay;
 
         match (outcome.map(|outcome| outcome.result), paused) {
