@@ -31,6 +31,8 @@ const RECLAIM_SEGMENTS: u64 = 64;
 /// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
 /// space of a merge.
 const CHECKPOINT_SEGMENTS: u64 = 32;
+/// A step of a merge ends with a whole segment, and a checkpoint follows. Both fit into this many.
+const STEP_MARGIN_SEGMENTS: u64 = 8;
 /// Old segments that snapshots keep may bring the free space down to this many segments, but not
 /// further. A disk with less free space is short.
 const RESERVE_SEGMENTS: u64 = 512;
@@ -177,12 +179,16 @@ impl Engine {
                 let mut left =
                     if thorough { max_bytes } else { credit.clamp(min_bytes, max_bytes) };
                 while left > 0 && tables[&id].is_due(context, upper, thorough) {
-                    let mut space = self.space_for_merges(tables)?;
-                    if unsaved >= step || (unsaved > 0 && space < segment) {
+                    if unsaved >= step || (unsaved > 0 && self.space_for_merges(tables)? < segment)
+                    {
                         self.save(manifest, tables, thorough)?;
                         unsaved = 0;
-                        space = self.space_for_merges(tables)?;
                     }
+                    if unsaved == 0 {
+                        // Another program may take the free space during the step.
+                        context.space.reserve(step + STEP_MARGIN_SEGMENTS * segment, thorough)?;
+                    }
+                    let space = self.space_for_merges(tables)?;
                     if space < segment {
                         break;
                     }
