@@ -88,7 +88,7 @@ impl File for SparseFile {
 }
 
 #[test]
-fn a_merge_goes_on_when_another_program_fills_the_disk_during_it() {
+fn a_merge_continues_when_another_program_fills_the_disk_during_it() {
     for writes in (1..).step_by(3) {
         let (files, disk) = (MemoryFiles::new(), Arc::<Mutex<Disk>>::default());
         let content = files.create("rows", DATA_START).unwrap();
