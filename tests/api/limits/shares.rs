@@ -230,13 +230,21 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
         let matches = (0..patterns).map(|n| format!("REGEXP(CAST(n AS STRING), '[0-9]|x{n}')"));
         format!("SELECT n FROM `{source}` WHERE {}", Vec::from_iter(matches).join(" AND "))
     };
+    // Planning counts its memory once it has taken a time slice, so a full node may ask for a retry.
+    let create = async |client: &Client, name: &str, select: String| {
+        let statement = format!("INSERT INTO STREAM '{name}' {select}");
+        let attempt = async || match client.sql(statement.clone()).await {
+            Err(error) if error.reason() == Some(Reason::Overloaded) => None,
+            created => Some(created),
+        };
+        eventually("the statement to be planned", attempt).await.expect("created");
+    };
     // Idle queries fill the memory, until the next one is paused.
     let (mut count, mut paused) = (0, None);
     while paused.is_none() {
         count += 1;
         let name = format!("shop/{count}");
-        let select = select("shop/t", 6);
-        shop.sql(format!("INSERT INTO STREAM '{name}' {select}")).await.expect("created");
+        create(shop, &name, select("shop/t", 6)).await;
         let settled = eventually("the query to settle", async || {
             let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
             let query = all.into_iter().find(|query| query.name == name)?;
@@ -248,8 +256,7 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
     assert!(last.reason.contains("resumes by itself"), "{}", last.reason);
     shop.sql(format!("PAUSE QUERY `{}`", last.name)).await.expect("paused");
 
-    let select = select("bank/t", 7);
-    bank.sql(format!("INSERT INTO STREAM 'bank/large' {select}")).await.expect("created");
+    create(bank, "bank/large", select("bank/t", 7)).await;
     status(bank, "bank/large", QueryState::Running).await;
     let evicted = eventually("an eviction", async || {
         let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
