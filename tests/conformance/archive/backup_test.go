@@ -8,6 +8,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 	"github.com/zeebo/xxh3"
 
@@ -36,7 +37,7 @@ func states(c *cluster.Cluster) (all []state, err error) {
 // hashOfBackup hashes the rows of a backup as a node hashes its state, so that the test trusts no figure of the archive's
 // program. The formats are in crates/server/storage/src/backup/format.rs and crates/server/state-machine/src/snapshot/.
 func hashOfBackup(t *testing.T, file string) string {
-	const magicAndVersion, chunk, row = 12, 'C', 1
+	const magicAndVersion, frameChecksum, chunk, row = 12, 8, 'C', 1
 	rest, err := os.ReadFile(file)
 	require.NoError(t, err)
 	take := func(count uint32) (taken []byte) {
@@ -51,8 +52,18 @@ func hashOfBackup(t *testing.T, file string) string {
 			snapshot = append(snapshot, body...)
 		}
 	}
+	decoder, err := zstd.NewReader(nil)
+	require.NoError(t, err)
+	defer decoder.Close()
+	var plain []byte
+	for rest = snapshot[magicAndVersion:]; len(rest) > 0; {
+		count := length()
+		take(frameChecksum)
+		plain, err = decoder.DecodeAll(take(count), plain)
+		require.NoError(t, err)
+	}
 	hash := xxh3.New()
-	for rest = snapshot[magicAndVersion:]; take(1)[0] == row; {
+	for rest = plain[magicAndVersion:]; take(1)[0] == row; {
 		for _, count := range []uint32{length(), length()} {
 			hash.Write(binary.BigEndian.AppendUint64(nil, uint64(count)))
 			hash.Write(take(count))
