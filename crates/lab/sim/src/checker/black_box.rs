@@ -216,8 +216,8 @@ const fn is_relevant(op: &Op<'_>) -> bool {
         return false;
     }
     match op.end {
-        // A refused operation had no effect.
-        End::Refused { .. } => false,
+        // A refused operation had no effect, except that a grant may have ended before the refusal.
+        End::Refused { .. } => matches!(op.call, Call::Acquire { .. }),
         // A read or a renewal without a response neither observes nor changes a model's state.
         End::Unknown => !is_read_or_renewal(op.call),
         End::Ok(_) => true,

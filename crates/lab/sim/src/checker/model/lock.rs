@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use crate::{
     checker::{
         model::{Entry, Model, Names, expiry_min, known},
-        ops::Op,
+        ops::{End, Op},
     },
-    history::{Answer, Call},
+    history::{Answer, Call, Held},
 };
 
 /// One lock.
@@ -80,6 +80,7 @@ pub(crate) enum LockOp {
 impl Lock {
     fn op(&mut self, op: &Op<'_>, ops: &[&Op<'_>]) -> Option<LockOp> {
         Some(match (op.call, known(op)) {
+            _ if is_refused(op) => return None,
             (Call::Acquire { owner, ttl_ms, session, .. }, answer) => {
                 let owner = self.owners.number(owner);
                 let (token, session_held) = match answer {
@@ -123,19 +124,23 @@ impl Lock {
 impl Lock {
     /// Grants that no client received but that were observed. If an acquire was tried several
     /// times, it may be granted, revoked because its caller had abandoned that attempt, and
-    /// granted again.
+    /// granted again. It may also be refused in the end, if the grant's session has expired.
     fn taken_back(&mut self, ops: &[&Op<'_>]) -> Vec<Entry<LockOp>> {
         let mut seen = BTreeSet::new();
         let mut entries = Vec::new();
         for op in ops {
-            let Some(Answer::Described { holder: Some(held), .. }) = known(op) else { continue };
+            let Some(held) = holder_seen(op) else { continue };
             let new = !self.answered.contains(&held.fencing_token);
             if !new || !seen.insert(held.fencing_token) {
                 continue;
             }
+            let outlasts = |asked: &Op<'_>| {
+                ops.iter().any(|later| holder_seen(later) == Some(held) && asked.before(later))
+            };
             let asked = ops.iter().filter(|asked| {
                 matches!(asked.call, Call::Acquire { owner, .. } if *owner == held.owner)
                     && asked.called < op.returned
+                    && !(is_refused(asked) && outlasts(asked))
             });
             // Only the last acquire can still be open.
             if let Some(asked) = asked.max_by_key(|asked| asked.called) {
@@ -151,6 +156,18 @@ impl Lock {
             }
         }
         entries
+    }
+}
+
+const fn is_refused(op: &Op<'_>) -> bool {
+    matches!(op.end, End::Refused { .. })
+}
+
+/// The holder in the answer to a describe.
+const fn holder_seen<'a>(op: &Op<'a>) -> Option<&'a Held> {
+    match known(op) {
+        Some(Answer::Described { holder, .. }) => holder.as_ref(),
+        _ => None,
     }
 }
 
@@ -298,5 +315,41 @@ impl Model for Lock {
             }
             _ => "done".into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        checker::{Budget, Verdict, black_box},
+        history::{Answer, Call, Held, Outcome, Recorder},
+    };
+
+    fn see_holder(recorder: &mut Recorder, time: u64) {
+        let id = recorder.call(time, 2, None, Call::Describe { lock: "l".into() });
+        let holder = Some(Held { owner: "a".into(), fencing_token: 5 });
+        recorder.returned(time, id, Outcome::Ok(Answer::Described { holder, revision: None }));
+    }
+
+    #[test]
+    fn a_refused_acquire_may_be_seen_as_the_holder_only_before_its_refusal() {
+        let verdict = |recorder: Recorder| {
+            black_box(&recorder.into_history(), &mut Budget::steps(1_000)).verdict
+        };
+        let refused_after_a_grant = || {
+            let mut recorder = Recorder::new("test");
+            let (lock, owner) = ("l".into(), "a".into());
+            let call = Call::Acquire { lock, owner, ttl_ms: 0, wait_ms: 0, session: Some(3) };
+            let id = recorder.call(1, 1, None, call);
+            see_holder(&mut recorder, 2);
+            let reason = "SESSION_NOT_FOUND".into();
+            recorder.returned(3, id, Outcome::Refused { reason, actual: None });
+            recorder
+        };
+        assert_eq!(verdict(refused_after_a_grant()), Verdict::Legal);
+
+        let mut still_held = refused_after_a_grant();
+        see_holder(&mut still_held, 4);
+        assert_eq!(verdict(still_held), Verdict::Illegal);
     }
 }
