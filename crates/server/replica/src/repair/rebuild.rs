@@ -1,6 +1,6 @@
 //! Fetches rows from which the store may rebuild its blocks, if no member serves the applied index.
 //!
-//! It asks each damaged member in turn for its current rows; an intact one can send a snapshot instead. The
+//! It asks each member that is damaged or behind for its current rows; any other can send a snapshot. The
 //! store takes only blocks with the right checksum. So the rows' index does not matter, and no applier is held.
 
 use bytes::Bytes;
@@ -73,13 +73,15 @@ impl Rebuild {
         }
     }
 
-    /// Starts the next fetch of the current pass, or a pass at the damaged member with the next
+    /// Starts the next fetch of the current pass, or a pass at the member with the next
     /// higher id. After the last member, it pauses and then starts again with the first.
     fn begin(&mut self, inputs: &Inputs<'_>) {
         let Inputs { context, reports, damage, .. } = *inputs;
         if self.from.is_none() {
-            let damaged = reports.recent(context.now).filter(|(_, peer)| peer.damaged);
-            self.source = damaged.map(|(id, _)| id).find(|id| Some(*id) > self.source);
+            let sources = reports
+                .recent(context.now)
+                .filter(|(_, peer)| peer.damaged || peer.applied_index < context.applied.value());
+            self.source = sources.map(|(id, _)| id).find(|id| Some(*id) > self.source);
             self.from = self.source.map(|_| Bytes::new());
         }
         let Some(start) = self.from.clone() else {

@@ -99,6 +99,18 @@ fn a_stuck_member_rebuilds_its_block_from_one_without_a_base_that_still_applies_
     group.heals();
 }
 
+#[test]
+fn a_member_rebuilds_its_block_from_an_intact_one_that_waits_for_its_snapshot() {
+    let mut group = Group::of(2);
+    group.persist_at(&[125, 110]);
+    group.member(1).restart_damaged([request(15)]);
+    group.member(1).commit = LAST;
+    group.member(1).may_rebuild = true;
+    group.until("the first is repaired", |group| group.members[&1].completed == ["rows"]);
+    assert_eq!(group.member(2).applied(), 110);
+    group.heals();
+}
+
 fn range(start: u8, end: u8) -> KeyRange {
     KeyRange { start: vec![start].into(), end: Some(vec![end].into()) }
 }
