@@ -342,7 +342,7 @@ impl World {
         self.wake(node, Duration::ZERO);
     }
 
-    /// Why a row that is unreadable on a quorum of the voters cannot be repaired. A lost disk has no rows.
+    /// Why a row that is unreadable on a quorum of the voters cannot be repaired. A lost disk or state has no rows.
     fn excuse(&self) -> Option<&'static str> {
         let unreadable = Vec::from_iter(self.nodes.iter().map(|node| node.store.unreadable()));
         let (_, membership) = self.checks.newest_membership();
@@ -375,8 +375,10 @@ impl World {
         // Ranges that have a common key also have the start of one of them in common.
         unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
             let lacks = |id: NodeId| {
-                let ranges = &unreadable[place(id)];
-                self.nodes[place(id)].lost || ranges.iter().any(|range| range.contains(start))
+                let (node, ranges) = (&self.nodes[place(id)], &unreadable[place(id)]);
+                // A deleted state reads as an empty one, but its node cannot start.
+                let has_lost_state = node.damaged && node.process.is_none();
+                node.lost || has_lost_state || ranges.iter().any(|range| range.contains(start))
             };
             is_quorum(&|id| lacks(id) || is_new(id) || has_lost_base(id)).then_some(())?;
             // A member that needs a snapshot has only rows of an index that no other can use.

@@ -143,3 +143,9 @@ fn rows_that_no_member_can_read_are_named_and_not_invented() {
     let cases = ["lost rows named", "ended without a copy of a row"];
     hold_and_reach((0..12).map(|seed| damaged_while_running(seed, 100)), &cases);
 }
+
+#[test]
+#[ignore = "slow: .ci/slow runs it"]
+fn a_deleted_state_is_no_copy_of_a_row() {
+    hold_and_reach([plans::kept("lost-state-and-lost-rows")], &["ended without a copy of a row"]);
+}
