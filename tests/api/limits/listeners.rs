@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::{
     pb::{
@@ -136,6 +137,27 @@ async fn a_burst_of_invalid_requests_does_not_change_the_term() {
         assert_ne!(answer.expect("it is answered").headers()["grpc-status"], "0");
     }
     assert_eq!(terms(&cluster).await, before);
+}
+
+#[tokio::test]
+async fn a_call_that_is_cancelled_before_its_message_is_no_internal_error() {
+    let cluster = Cluster::builder(1).program(PROGRAM).start().await;
+    let tcp = TcpStream::connect(cluster.endpoint(1)).await.expect("the node listens");
+    let (requests, connection) = h2::client::handshake(tcp).await.expect("it speaks HTTP/2");
+    tokio::spawn(connection);
+    for method in ["kv.v1.KvService/Put", "kv.v1.KvService/Watch", "lock.v1.LockService/Acquire"] {
+        let label = format!(r#"method="{}""#, method.split_once('/').expect("a path").1);
+        let row = async |name: &str| {
+            let page = metrics(cluster.admin_address(1)).await;
+            let mut rows = page.lines().filter(|row| row.starts_with(name) && row.ends_with(" 1"));
+            rows.find(|row| row.contains(&label)).map(str::to_owned)
+        };
+        let (_answer, mut body) = send(&requests, method, &Bytes::new(), false).await;
+        eventually("the call's start", async || row("quorate_grpc_open_requests").await).await;
+        body.send_reset(h2::Reason::CANCEL);
+        let ended = eventually("its end", async || row("quorate_grpc_requests_total").await).await;
+        assert!(!ended.contains("INTERNAL"), "{ended}");
+    }
 }
 
 #[tokio::test]

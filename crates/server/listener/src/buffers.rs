@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
-use tonic::{Status, body::Body};
+use tonic::{Code, Status, body::Body};
 
 use crate::{
     protocol::{Protocol, too_large},
@@ -82,6 +82,7 @@ impl Buffers {
             held: held.clone(),
             partial: Vec::new(),
             received: None,
+            has_message: false,
             large: false,
             delayed: None,
         });
@@ -169,6 +170,8 @@ pub(crate) struct Incoming {
     partial: Vec<u8>,
     /// The bytes that [`Incoming::receive`] has read.
     received: Option<Bytes>,
+    /// Whether a message has been passed on.
+    has_message: bool,
     /// Whether the body had a large message.
     large: bool,
     /// The result of the next poll, after the task has yielded its thread. `Some(None)` is the end
@@ -278,8 +281,13 @@ impl HttpBody for Incoming {
         }
         let messages = match self.received.take() {
             Some(received) => Some(received),
-            None => ready!(self.poll_messages(context))?,
+            None => ready!(self.poll_messages(context)).map_err(|status| match status.code() {
+                // tonic takes this for the end of the body, and a missing message for an internal error.
+                Code::Cancelled if !self.has_message => Status::unknown("the call was cancelled"),
+                _ => status,
+            })?,
         };
+        self.has_message |= messages.is_some();
         let decodes = messages.as_ref().is_some_and(|data| data.len() > INLINE_BYTES_MAX);
         self.large |= decodes;
         // The handler of a unary call runs at the end of the body.
