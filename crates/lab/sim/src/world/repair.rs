@@ -375,7 +375,8 @@ impl World {
         // Ranges that have a common key also have the start of one of them in common.
         unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
             let lacks = |id: NodeId| {
-                let (node, ranges) = (&self.nodes[place(id)], &unreadable[place(id)]);
+                let node = &self.nodes[place(id)];
+                let ranges = &unreadable[place(id)];
                 // A deleted state reads as an empty one, but its node cannot start.
                 let has_lost_state = node.damaged && node.process.is_none();
                 node.lost || has_lost_state || ranges.iter().any(|range| range.contains(start))

@@ -338,7 +338,8 @@ mod tests {
         };
         let refused_after_a_grant = || {
             let mut recorder = Recorder::new("test");
-            let (lock, owner) = ("l".into(), "a".into());
+            let lock = "l".into();
+            let owner = "a".into();
             let call = Call::Acquire { lock, owner, ttl_ms: 0, wait_ms: 0, session: Some(3) };
             let id = recorder.call(1, 1, None, call);
             see_holder(&mut recorder, 2);
