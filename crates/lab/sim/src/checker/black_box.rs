@@ -210,14 +210,16 @@ pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
 }
 
 /// Whether an operation needs a position in the order.
-const fn is_relevant(op: &Op<'_>) -> bool {
+fn is_relevant(op: &Op<'_>) -> bool {
     // A stale read has no guaranteed position.
     if matches!(op.call, Call::Get { stale: true, .. }) {
         return false;
     }
     match op.end {
-        // A refused operation had no effect, except that a grant may have ended before the refusal.
-        End::Refused { .. } => matches!(op.call, Call::Acquire { .. }),
+        // A refused operation had no effect, except that a grant may have ended with its session.
+        End::Refused { reason, .. } => {
+            matches!(op.call, Call::Acquire { .. }) && reason == "SESSION_NOT_FOUND"
+        }
         // A read or a renewal without a response neither observes nor changes a model's state.
         End::Unknown => !is_read_or_renewal(op.call),
         End::Ok(_) => true,

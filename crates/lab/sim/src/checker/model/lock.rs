@@ -51,6 +51,13 @@ pub(crate) enum LockOp {
         free_from: u64,
         until: u64,
     },
+    /// An acquire that was refused because its session had expired. An earlier attempt of the same
+    /// call may have been granted.
+    ExpiredAcquire {
+        owner: u32,
+        token: u64,
+        until: u64,
+    },
     Renew {
         token: u64,
         called: u64,
@@ -130,32 +137,52 @@ impl Lock {
         let mut entries = Vec::new();
         for op in ops {
             let Some(held) = holder_seen(op) else { continue };
-            let new = !self.answered.contains(&held.fencing_token);
-            if !new || !seen.insert(held.fencing_token) {
+            let token = held.fencing_token;
+            if self.answered.contains(&token) || !seen.insert(token) {
                 continue;
             }
-            let outlasts = |asked: &Op<'_>| {
-                ops.iter().any(|later| holder_seen(later) == Some(held) && asked.before(later))
-            };
+            let owner = self.owners.number(&held.owner);
             let asked = ops.iter().filter(|asked| {
                 matches!(asked.call, Call::Acquire { owner, .. } if *owner == held.owner)
                     && asked.called < op.returned
-                    && !(is_refused(asked) && outlasts(asked))
             });
+            let (refused, others): (Vec<&&Op<'_>>, _) = asked.partition(|asked| is_refused(asked));
             // Only the last acquire can still be open.
-            if let Some(asked) = asked.max_by_key(|asked| asked.called) {
-                let owner = self.owners.number(&held.owner);
-                let session = None;
-                let token = None;
-                let free_from = 0;
-                let until = u64::MAX;
-                let op = LockOp::Acquire { owner, session, token, free_from, until };
-                let id = asked.id;
-                let called = asked.called;
-                entries.push(Entry { id, op, called, returned: usize::MAX });
+            if let Some(asked) = others.into_iter().max_by_key(|asked| asked.called) {
+                let op = unanswered_grant(owner, None, u64::MAX);
+                entries.push(Entry {
+                    id: asked.id,
+                    op,
+                    called: asked.called,
+                    returned: usize::MAX,
+                });
+            }
+            for asked in refused {
+                if !ops.iter().any(|later| asked.before(later) && token_held(later) == Some(token))
+                {
+                    let until = asked.return_time;
+                    entries.push(Entry::new(asked, LockOp::ExpiredAcquire { owner, token, until }));
+                }
             }
         }
         entries
+    }
+}
+
+/// A grant that no client received. The cluster may revoke it at any time.
+const fn unanswered_grant(owner: u32, token: Option<u64>, until: u64) -> LockOp {
+    LockOp::Acquire { owner, session: None, token, free_from: 0, until }
+}
+
+/// The token that held the lock, as a successful operation shows.
+fn token_held(op: &Op<'_>) -> Option<u64> {
+    known(op)?;
+    match op.call {
+        Call::RenewLock { fencing_token, .. } | Call::Release { fencing_token, .. } => {
+            Some(*fencing_token)
+        }
+        Call::Put { require_lock: Some((_, token)), .. } => Some(*token),
+        _ => holder_seen(op).map(|held| held.fencing_token),
     }
 }
 
@@ -231,6 +258,7 @@ impl Model for Lock {
         let mut entries: Vec<_> =
             ops.iter().filter_map(|op| Some(Entry::new(op, model.op(op, ops)?))).collect();
         entries.extend(model.taken_back(ops));
+        entries.sort_by_key(|entry| entry.called);
         (model, entries)
     }
 
@@ -247,6 +275,10 @@ impl Model for Lock {
                     let holder = Some(Holder { token, owner, session, free_from });
                     next.push(LockState { floor: state.floor.max(token.unwrap_or(0)), holder });
                 }
+            }
+            LockOp::ExpiredAcquire { owner, token, until } => {
+                next.push(state.clone());
+                self.step(state, &unanswered_grant(owner, Some(token), until), next);
             }
             LockOp::Renew { token, called, ttl_ms } => {
                 if let Some(mut after) = self.with_token(state, token) {
@@ -325,32 +357,86 @@ mod tests {
         history::{Answer, Call, Held, Outcome, Recorder},
     };
 
-    fn see_holder(recorder: &mut Recorder, time: u64) {
-        let id = recorder.call(time, 2, None, Call::Describe { lock: "l".into() });
+    const EXPIRED: &str = "SESSION_NOT_FOUND";
+
+    fn acquire(owner: &str, session: Option<u64>) -> Call {
+        Call::Acquire { lock: "l".into(), owner: owner.into(), ttl_ms: 60_000, wait_ms: 0, session }
+    }
+
+    fn describe() -> Call {
+        Call::Describe { lock: "l".into() }
+    }
+
+    fn release(fencing_token: u64) -> Call {
+        Call::Release { lock: "l".into(), fencing_token }
+    }
+
+    fn granted(fencing_token: u64) -> Outcome {
+        Outcome::Ok(Answer::Acquired { fencing_token, session: 1 })
+    }
+
+    fn held_by_a() -> Outcome {
         let holder = Some(Held { owner: "a".into(), fencing_token: 5 });
-        recorder.returned(time, id, Outcome::Ok(Answer::Described { holder, revision: None }));
+        Outcome::Ok(Answer::Described { holder, revision: None })
+    }
+
+    fn refused(reason: &str) -> Outcome {
+        Outcome::Refused { reason: reason.into(), actual: None }
+    }
+
+    /// The verdict on calls of one client each, with the times of their call and return.
+    fn verdict(calls: &[(u64, u64, Call, Outcome)]) -> Verdict {
+        let mut recorder = Recorder::new("test");
+        let mut ids = vec![0; calls.len()];
+        for time in 0..10 {
+            for (at, (called, returned, call, outcome)) in calls.iter().enumerate() {
+                if *called == time {
+                    ids[at] = recorder.call(time, at as u64, None, call.clone());
+                } else if *returned == time {
+                    recorder.returned(time, ids[at], outcome.clone());
+                }
+            }
+        }
+        black_box(&recorder.into_history(), &mut Budget::steps(1_000)).verdict
     }
 
     #[test]
-    fn a_refused_acquire_may_be_seen_as_the_holder_only_before_its_refusal() {
-        let verdict = |recorder: Recorder| {
-            black_box(&recorder.into_history(), &mut Budget::steps(1_000)).verdict
-        };
-        let refused_after_a_grant = || {
-            let mut recorder = Recorder::new("test");
-            let lock = "l".into();
-            let owner = "a".into();
-            let call = Call::Acquire { lock, owner, ttl_ms: 0, wait_ms: 0, session: Some(3) };
-            let id = recorder.call(1, 1, None, call);
-            see_holder(&mut recorder, 2);
-            let reason = "SESSION_NOT_FOUND".into();
-            recorder.returned(3, id, Outcome::Refused { reason, actual: None });
-            recorder
-        };
-        assert_eq!(verdict(refused_after_a_grant()), Verdict::Legal);
+    fn only_an_acquire_whose_session_expired_may_be_seen_as_the_holder() {
+        for (reason, expected) in [(EXPIRED, Verdict::Legal), ("LOCK_HELD", Verdict::Illegal)] {
+            let asked = (1, 4, acquire("a", Some(3)), refused(reason));
+            assert_eq!(verdict(&[asked, (2, 3, describe(), held_by_a())]), expected, "{reason}");
+        }
+    }
 
-        let mut still_held = refused_after_a_grant();
-        see_holder(&mut still_held, 4);
-        assert_eq!(verdict(still_held), Verdict::Illegal);
+    #[test]
+    fn the_token_of_a_refused_acquire_holds_nothing_after_the_refusal() {
+        for (call, outcome) in
+            [(describe(), held_by_a()), (release(5), Outcome::Ok(Answer::Done { revision: None }))]
+        {
+            let asked = (1, 4, acquire("a", Some(3)), refused(EXPIRED));
+            let calls = [asked, (2, 3, describe(), held_by_a()), (5, 6, call, outcome)];
+            assert_eq!(verdict(&calls), Verdict::Illegal, "{calls:?}");
+        }
+    }
+
+    #[test]
+    fn a_refused_acquire_is_not_granted_after_the_refusal() {
+        let calls = [
+            (1, 2, acquire("b", None), granted(4)),
+            (3, 5, acquire("a", Some(3)), refused(EXPIRED)),
+            (4, 8, describe(), held_by_a()),
+            (6, 7, release(4), Outcome::Ok(Answer::Done { revision: None })),
+        ];
+        assert_eq!(verdict(&calls), Verdict::Illegal);
+    }
+
+    #[test]
+    fn a_later_refusal_hides_no_grant_that_was_taken_back() {
+        let calls = [
+            (1, 3, acquire("a", None), granted(7)),
+            (2, 6, describe(), held_by_a()),
+            (4, 5, acquire("a", Some(3)), refused(EXPIRED)),
+        ];
+        assert_eq!(verdict(&calls), Verdict::Legal);
     }
 }
