@@ -303,6 +303,7 @@ impl World {
         me.cluster = None;
         me.disks = Disks::new();
         me.wiped = true;
+        me.lacks_state = false;
         me.log_begun = false;
         me.durable.lost();
         self.start_again(node, for_ms, true, "loses its disk")

@@ -67,6 +67,8 @@ pub(super) struct Node {
     pub(super) persisted: LogIndex,
     /// Whether the node has ever deleted its state for lack of space.
     pub(super) has_given_up_state: bool,
+    /// Its state is lost, and it has found no copy yet.
+    pub(super) lacks_state: bool,
     /// The index of the last snapshot that it has installed.
     pub(super) installed: Option<LogIndex>,
     /// The indexes of the retained bases that a fault has destroyed as a whole.
@@ -247,6 +249,7 @@ impl Node {
             evicted: LogIndex::ZERO,
             persisted: LogIndex::ZERO,
             has_given_up_state: false,
+            lacks_state: false,
             installed: None,
             destroyed_bases: Vec::new(),
             boots: 0,

@@ -71,6 +71,7 @@ impl World {
             LogIndex::ZERO => Some(SimStore::new(owner)),
             _ => (0..self.nodes.len()).map(|other| (other, start)).find_map(copy),
         });
+        self.nodes[node].lacks_state = copied.is_none();
         if let Some(store) = copied {
             store.persist().expect("its disk is new");
             let me = &mut self.nodes[node];

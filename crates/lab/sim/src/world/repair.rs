@@ -377,9 +377,7 @@ impl World {
             let lacks = |id: NodeId| {
                 let node = &self.nodes[place(id)];
                 let ranges = &unreadable[place(id)];
-                // A deleted state reads as an empty one, but its node cannot start.
-                let has_lost_state = node.damaged && node.process.is_none();
-                node.lost || has_lost_state || ranges.iter().any(|range| range.contains(start))
+                node.lost || node.lacks_state || ranges.iter().any(|range| range.contains(start))
             };
             is_quorum(&|id| lacks(id) || is_new(id) || has_lost_base(id)).then_some(())?;
             // A member that needs a snapshot has only rows of an index that no other can use.
