@@ -469,7 +469,8 @@ impl<'j, 'a> Keys<'j, 'a> {
                 if version.at >= sight.at {
                     return false;
                 }
-                self.placed.insert(at, (sight.at, sight.line));
+                // The deletion is used up. The other writes of its transaction stay open.
+                self.unknown.entry(sight.key).or_default().retain(|open| *open != at);
                 self.checker.note_placed(at);
                 self.line(sight.key).end(version, sight.at);
                 true
