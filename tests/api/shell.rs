@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{LIMIT, PROGRAM, eventually};
+use crate::{LIMIT, PROGRAM};
 
 /// A folder and a cluster for scripts.
 pub(crate) struct Shell {
@@ -80,8 +80,9 @@ impl Job {
     }
 
     /// Asks the script to stop until it has ended. In a background job it would ignore SIGINT.
+    #[cfg(target_os = "linux")]
     pub(crate) async fn stop(&mut self) {
-        eventually("the end after SIGTERM", async || {
+        crate::eventually("the end after SIGTERM", async || {
             let _all_ended = kill_process_group(self.group, Signal::TERM);
             (!self.is_running()).then_some(())
         })

@@ -8,7 +8,6 @@ use quorate::pb::{
     batch::v1::{Call, ExchangeRequest, batch_service_client::BatchServiceClient},
     kv::v1::PutRequest,
 };
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
@@ -17,9 +16,6 @@ use tokio::{
 };
 
 use crate::{LIMIT, PROGRAM, eventually};
-
-/// Writes a key under a lock, again and again.
-const HOLDER: &str = "while :; do quorate lock acquire job --ttl 20s -- quorate kv put k v; done";
 
 /// A running `lab test`. Its folder is also its `TMPDIR`, and each of its processes has that variable.
 struct Lab {
@@ -158,11 +154,13 @@ async fn only_the_check_gives_the_verdict_and_a_killed_copy_starts_again() {
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn no_process_outlives_a_test_that_is_interrupted_or_killed_while_a_copy_is_paused() {
+    use rustix::process::{Pid, Signal, kill_process};
+
     for signal in [Signal::INT, Signal::KILL] {
         let lab = Lab::start(
             &["hold-write", "hold-write"],
             &["--check", "true", "--copies", "2", "--workload", "sleep 1000"],
-            HOLDER,
+            "while :; do quorate lock acquire job --ttl 20s -- quorate kv put k v; done",
         );
         let is_paused = |status: &String| status.contains("State:\tT");
         eventually("a pause", async || {
