@@ -176,7 +176,14 @@ func (f *fault) blockDialling() {
 	if f.random.IntN(2) == 0 {
 		blocked.from, blocked.to = blocked.to, blocked.from
 	}
-	f.partition([]rule{blocked}, f.nodes, nil)
+	f.filter.add(blocked)
+	f.expect(f.nodes, nil)
+	// A tunnel that an earlier fault has left passes the rule. After a restart, each pair must connect anew.
+	f.victim.Stop()
+	require.NoError(f.t, f.victim.Start())
+	f.report("%d has restarted", f.victim.ID)
+	f.expect(f.nodes, nil)
+	f.heal()
 }
 
 // bridge makes two pairs, which only the fifth node links. Then it cuts the pairs too, so that only this node can lead.
