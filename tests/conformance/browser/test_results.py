@@ -48,7 +48,8 @@ class Results(Visit):
             "return import('./plan.js').then(({FAULTS, withKind}) => Object.keys(FAULTS).map((kind) => withKind({at_ms: 3000}, kind)))"
         )
         plans = (self.plan(seed).splitlines() for seed in range(100))
-        settings, *lines = next(plan for plan in plans if json.loads(plan[0])["nodes"] == 3)
+        # Most faults aim at the leader. Upgrades restart nodes, so there may be none.
+        settings, *lines = next(plan for plan in plans if json.loads(plan[0])["nodes"] == 3 and "upgrades" not in json.loads(plan[0]))
         operations = [line for line in lines if "fault" not in json.loads(line)]
         calm, _ = self.compare("\n".join([settings, *operations]), "no fault")
         steps = {}
