@@ -16,6 +16,14 @@ use quorate_state_machine::{DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, VIEW_KEY_BYTES_
 /// The largest row of state, in bytes. With the rest of a part, it fits into a command.
 const STATE_ROW_BYTES_MAX: usize = 3 << 20;
 
+/// The sizes of a [`StateChange`] and of an [`Event`] on a 64-bit machine. They decide when a commit is
+/// staged, and a simulation must have the same history in a browser (decision 82).
+const STATE_CHANGE_BYTES: usize = 64;
+const EVENT_BYTES: usize = 256;
+#[cfg(target_pointer_width = "64")]
+const _: () =
+    assert!(size_of::<StateChange>() == STATE_CHANGE_BYTES && size_of::<Event>() == EVENT_BYTES);
+
 /// How much of a commit one log entry holds. A single event or row may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySize {
@@ -152,9 +160,9 @@ impl Outbox {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.state_bytes
-            + self.state.len() * size_of::<StateChange>()
+            + self.state.len() * STATE_CHANGE_BYTES
             + self.event_bytes
-            + self.events.len() * size_of::<Event>()
+            + self.events.len() * EVENT_BYTES
             + self.changes.memory_bytes()
     }
 

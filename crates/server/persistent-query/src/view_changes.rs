@@ -8,6 +8,13 @@ use prost::Message as _;
 use quorate_proto::command::v1::{ViewChange, ViewChunk};
 use quorate_state_machine::ChunkWriter;
 
+/// The sizes of an item of `rows` and of `latest` on a 64-bit machine, as the outbox counts its own.
+const ROW_BYTES: usize = 104;
+const LATEST_BYTES: usize = 40;
+#[cfg(target_pointer_width = "64")]
+const _: () =
+    assert!(size_of::<ViewChange>() == ROW_BYTES && size_of::<(Bytes, usize)>() == LATEST_BYTES);
+
 #[derive(Debug, Default)]
 pub(crate) struct ViewChanges {
     rows: VecDeque<ViewChange>,
@@ -94,8 +101,6 @@ impl ViewChanges {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes
-            + self.rows.len() * size_of::<ViewChange>()
-            + 2 * self.latest.len() * size_of::<(Bytes, usize)>()
+        self.bytes + self.rows.len() * ROW_BYTES + 2 * self.latest.len() * LATEST_BYTES
     }
 }
