@@ -7,15 +7,6 @@ use quorate::pb::{cluster::v1::ProblemCode as Code, lab::v1::NodeFault};
 
 use super::case::{Case, FAILS, LEASE, Mended, SUCCEEDS};
 
-/// Follows an entry that resets a count in the data directory.
-async fn reset_the_count(mut case: Case) -> Mended {
-    let dir = case.cluster.data_dir(1).display().to_string();
-    case.follow(&dir).await;
-    case.set("DATA_DIR", dir);
-    case.follow("").await;
-    case.goes().await
-}
-
 pub(super) async fn all_disks_are_slow() -> Mended {
     let mut case = Case::start(3).await;
     for id in 1..=3 {
@@ -88,7 +79,13 @@ pub(super) async fn a_node_keeps_crashing() -> Mended {
     }
     let summary = case.appears(Code::NodeRestarting, "1", FAILS).await;
     assert!(summary.contains("4 times"), "{summary}");
-    reset_the_count(case).await
+    // A graceful restart resets the count, and does not add to it.
+    for _ in 0..4 {
+        case.cluster.stop(1).await;
+        case.cluster.restart(1).await;
+        case.cluster.wait_until_ready().await;
+    }
+    case.goes().await
 }
 
 pub(super) async fn a_disk_has_needed_three_repairs() -> Mended {
@@ -98,7 +95,11 @@ pub(super) async fn a_disk_has_needed_three_repairs() -> Mended {
     let start = fs::read_to_string(dir.join("starts")).expect("the node has written it");
     fs::write(dir.join("repairs"), start.repeat(3)).expect("it is writable");
     case.appears(Code::RepeatedRepairs, "1", FAILS).await;
-    reset_the_count(case).await
+    let dir = case.cluster.data_dir(1).display().to_string();
+    case.follow(&dir).await;
+    case.set("DATA_DIR", dir);
+    case.follow("").await;
+    case.goes().await
 }
 
 pub(super) async fn watches_exceed_the_limit() -> Mended {

@@ -144,18 +144,7 @@ type status struct {
 	Nodes     []node
 }
 
-// status waits until the cluster lists no problem. The steps restart each node often enough for node_restarting, so it first
-// resets that count as the runbook says.
-func (c qc) status(t *testing.T) status {
-	for _, pod := range c.pods(t) {
-		files, err := filepath.Glob(filepath.Join(c.folder(t, "data-"+pod.Metadata.Name), "member-*", "starts"))
-		require.NoError(t, err)
-		for _, file := range files {
-			require.NoError(t, os.Remove(file))
-		}
-	}
-	return ask[status](t, c, "status")
-}
+func (c qc) status(t *testing.T) status { return ask[status](t, c, "status") }
 
 // lead makes a pod the leader.
 func (c qc) lead(t *testing.T, pod string) {

@@ -30,7 +30,7 @@ impl Cluster {
         for (name, help, gauge) in [
             (
                 "restarts_recent",
-                "Restarts of this node in the last 30 minutes",
+                "Restarts of this node in the last 30 minutes; a graceful stop resets it",
                 &self.recent_restarts,
             ),
             ("kv_keys", "Keys in the cluster", &self.keys),

@@ -1,7 +1,7 @@
-//! The files `repairs` and `starts`: when this disk needed its last repairs, and when its node was started,
-//! so that a restart hides neither. They only feed the list of problems, so a line that cannot be read is ignored.
+//! The files `repairs` and `starts`: when this disk needed its last repairs, and when its node was started
+//! since its last graceful stop. They only feed the list of problems, so a line that cannot be read is ignored.
 
-use std::{fs, path::Path};
+use std::{fs, io, path::Path};
 
 use crate::{Error, sealed};
 use quorate_types::{Duration, LogTime};
@@ -22,7 +22,7 @@ pub fn recent_repairs(directory: &Path, now: LogTime) -> Vec<LogTime> {
     times.filter(|time| is_within(*time, now, REPAIR_WINDOW)).collect()
 }
 
-/// The number of restarts in the last 30 minutes. The first start is none.
+/// The number of restarts in the last 30 minutes. The first start is none, also that after [`forget_starts`].
 #[must_use]
 pub fn recent_restarts(directory: &Path, now: LogTime) -> usize {
     let restarts = read(directory, STARTS_FILE).into_iter().skip(1);
@@ -43,6 +43,20 @@ pub fn record_repair(directory: &Path, now: LogTime) -> Result<(), Error> {
 /// If the disk fails.
 pub fn record_start(directory: &Path, now: LogTime) -> Result<(), Error> {
     append(directory, STARTS_FILE, now)
+}
+
+/// Resets the number of restarts to 0.
+///
+/// # Errors
+/// If the disk fails.
+pub fn forget_starts(directory: &Path) -> Result<(), Error> {
+    let path = directory.join(STARTS_FILE);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Error::io("remove", path.display().to_string(), error))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A time can be in the future, because the clock may have been set back.

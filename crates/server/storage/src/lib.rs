@@ -30,7 +30,7 @@ pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, with_advice};
 pub use disks::Disks;
 pub use draft::record_draft;
 pub use error::{Error, LOST_MEMBER, lost_member};
-pub use history::{recent_repairs, recent_restarts, record_repair, record_start};
+pub use history::{forget_starts, recent_repairs, recent_restarts, record_repair, record_start};
 pub use identity::Identity;
 pub use incoming::{IncomingState, LoadError, LoadedState, space_floor};
 pub use inspect::check_owner;

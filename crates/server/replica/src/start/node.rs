@@ -138,6 +138,7 @@ impl Running {
             if let Err(error) = shared.store.load().persist() {
                 tracing::error!(%error, "could not make the state durable; the next start repeats the log");
             }
+            shared.record_stop();
         };
         // The blocking pool exists as long as the runtime.
         let _ = quorate_runtime::blocking(stop).await;

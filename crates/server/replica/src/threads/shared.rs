@@ -242,6 +242,14 @@ impl NodeShared {
         }
     }
 
+    /// Resets the number of restarts, unless the node stops because of a fault. A failure is only logged.
+    pub(crate) fn record_stop(&self) {
+        let is_graceful = self.fatal.borrow().is_none() && !*self.gives_up_state.borrow();
+        if is_graceful && let Err(error) = quorate_storage::forget_starts(self.data.path()) {
+            tracing::warn!(%error, "could not record the stop");
+        }
+    }
+
     /// Records a fatal error, which stops the node.
     pub(crate) fn fail(&self, message: String) {
         tracing::error!(
