@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_proto::command::v1::{CommitQuery, PauseQuery, command::Op};
 use quorate_sql::{Counts, Pace, SEMANTICS};
-use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View};
+use quorate_state_machine::{Assignment, ChunkWriter, QueryRow, REASON_BYTES_MAX, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, Instant};
 
@@ -68,6 +68,8 @@ pub struct Owner {
     committed_at: Option<Instant>,
     failure: Option<Failure>,
     pace: Pace,
+    /// An empty writer, of which each run gets a copy.
+    writer: ChunkWriter,
 }
 
 impl Owner {
@@ -86,6 +88,7 @@ impl Owner {
             committed_at: None,
             failure: None,
             pace: Pace::default(),
+            writer: ChunkWriter::default(),
         }
     }
 
@@ -93,6 +96,12 @@ impl Owner {
     #[must_use]
     pub fn paced(self, pace: Pace) -> Self {
         Self { pace, ..self }
+    }
+
+    /// Compresses the changelog of a view with `compress`, which [`ChunkWriter::new`] describes.
+    #[must_use]
+    pub fn compressing(self, compress: fn(&[u8]) -> Vec<u8>) -> Self {
+        Self { writer: ChunkWriter::new(compress), ..self }
     }
 
     /// Sets how many bytes of unchanged state stay in memory from the next step on; at first none.
@@ -288,6 +297,7 @@ impl Owner {
             Ok(query) => {
                 let is_filling = view.view_state(self.of.id)?.is_some_and(|state| !state.is_ready);
                 let mut run = Run::new(self.of.clone(), query, row, is_filling, self.pace.clone());
+                run.outbox.changes.writer = self.writer.clone();
                 match run.attach(view, self.state.clone())? {
                     Ok(()) => self.run = Some(run),
                     Err(failure) => self.failure = Some(failure),

@@ -21,7 +21,7 @@ pub(crate) struct ViewChanges {
     /// The index of each key's last change in `rows`, until they are sealed.
     latest: BTreeMap<Bytes, usize>,
     log: VecDeque<ViewChunk>,
-    writer: ChunkWriter,
+    pub(crate) writer: ChunkWriter,
     /// The encoded size of `rows` and `log`.
     bytes: usize,
 }

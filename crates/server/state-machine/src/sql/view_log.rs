@@ -19,14 +19,28 @@ const VIEW_CHUNK_BYTES: usize = 16 << 10;
 const CHANGES_FIELD: u32 = 1;
 
 /// Collects changes into chunks.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ChunkWriter {
+    compress: fn(&[u8]) -> Vec<u8>,
     /// The encoded chunk so far, and the number of its changes.
     encoded: Vec<u8>,
     count: u32,
 }
 
+impl Default for ChunkWriter {
+    fn default() -> Self {
+        Self::new(lz4_flex::block::compress_prepend_size)
+    }
+}
+
 impl ChunkWriter {
+    /// A writer with another encoder than the default one. `compress` returns the length of its input
+    /// in 4 bytes, little-endian, and then the input as a block of LZ4.
+    #[must_use]
+    pub const fn new(compress: fn(&[u8]) -> Vec<u8>) -> Self {
+        Self { compress, encoded: Vec::new(), count: 0 }
+    }
+
     /// Adds a change. Returns a chunk if that has filled one.
     pub fn add(&mut self, change: &ViewChange) -> Option<ViewChunk> {
         prost::encoding::message::encode(CHANGES_FIELD, change, &mut self.encoded);
@@ -36,9 +50,9 @@ impl ChunkWriter {
 
     /// The chunk with the remaining changes, if there are any.
     pub fn finish(&mut self) -> Option<ViewChunk> {
-        let Self { encoded, count } = core::mem::take(self);
+        let Self { compress, encoded, count } = core::mem::replace(self, Self::new(self.compress));
         (count > 0).then(|| ViewChunk {
-            compressed: lz4_flex::block::compress_prepend_size(&encoded).into_boxed_slice().into(),
+            compressed: compress(&encoded).into_boxed_slice().into(),
             compressed_count: count,
             ..ViewChunk::default()
         })

@@ -105,7 +105,7 @@ impl World {
             let key = (query.id, query.epoch);
             let mut running = before.remove(&key).unwrap_or_else(|| {
                 self.counts.count("owners of queries");
-                Running { owner: Owner::new(query, size), waits: None }
+                Running { owner: Owner::new(query, size).compressing(lz4_of_literals), waits: None }
             });
             if !self.waits(node, running.waits) {
                 let now = self.nodes[node].clock.monotonic(self.now);
@@ -200,6 +200,20 @@ impl World {
             self.counts.count("owners of queries killed");
         }
     }
+}
+
+/// A block of LZ4 without matches, after its length. The library finds other matches on a 32-bit machine,
+/// so an entry would have another size in a browser (decision 82).
+fn lz4_of_literals(input: &[u8]) -> Vec<u8> {
+    let mut block = (input.len() as u32).to_le_bytes().to_vec();
+    // The first half of the token counts up to 15 literals, and each further byte up to 255.
+    block.push((input.len().min(15) as u8) << 4);
+    if let Some(rest) = input.len().checked_sub(15) {
+        block.extend(core::iter::repeat_n(255, rest / 255));
+        block.push((rest % 255) as u8);
+    }
+    block.extend(input);
+    block
 }
 
 /// Runs an owner until it proposes something or has no more input.
