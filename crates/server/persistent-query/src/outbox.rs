@@ -198,7 +198,9 @@ impl Outbox {
         let (changes, log) = self.changes.take(size.rows(), size.bytes.saturating_sub(bytes));
         if self.is_empty() {
             // Releases the memory of a large commit.
+            let writer = core::mem::take(&mut self.changes.writer);
             *self = Self::default();
+            self.changes.writer = writer;
         }
         CommitQuery { state_changes: state, events, changes, log, ..CommitQuery::default() }
     }

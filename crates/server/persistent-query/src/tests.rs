@@ -467,3 +467,14 @@ fn the_state_of_a_commit_counts_as_memory_until_its_last_part_is_taken() {
     }
     assert!(outbox.set_state(vec![(vec![1], Some(vec![0; 4 << 20]))]).is_err());
 }
+
+#[test]
+fn an_outbox_keeps_its_encoder_after_a_commit() {
+    let mut outbox = outbox::Outbox::default();
+    outbox.changes.writer = quorate_state_machine::ChunkWriter::new(|_| vec![7]);
+    for _ in 0..2 {
+        outbox.changes.log(&quorate_proto::command::v1::ViewChange::default());
+        outbox.changes.seal();
+        assert_eq!(outbox.take_part(EntrySize::default()).log[0].compressed, [7][..]);
+    }
+}
