@@ -92,6 +92,8 @@ struct Keys<'j, 'a> {
     unknown: BTreeMap<&'a str, Vec<usize>>,
     /// The revisions of operations with unknown outcomes, and the lines that showed them.
     placed: BTreeMap<usize, (u64, usize)>,
+    /// The transactions with unknown outcomes whose deletion was read, and the revision of that read.
+    ran_by: BTreeMap<usize, u64>,
     /// Keys and revisions that several operations claim to have changed.
     contested: BTreeSet<(&'a str, u64)>,
 }
@@ -116,6 +118,7 @@ impl<'j, 'a> Keys<'j, 'a> {
             writers,
             unknown,
             placed: BTreeMap::new(),
+            ran_by: BTreeMap::new(),
             contested: BTreeSet::new(),
         }
     }
@@ -302,10 +305,12 @@ impl<'j, 'a> Keys<'j, 'a> {
     /// Operations with unknown outcomes that may have changed a key at or below a revision,
     /// unobserved.
     fn open(&self, key: &str, revision: u64, line: usize) -> impl Iterator<Item = &usize> {
+        let changed_at = self.lines.get(key).map_or(0, |line| line.at(revision).at);
         self.unknown.get(key).into_iter().flatten().filter(move |at| {
             self.checker.ops[**at].called < line
                 && self.checker.floors[**at].revision < revision
                 && !self.placed.contains_key(*at)
+                && self.ran_by.get(*at).is_none_or(|ran_by| changed_at < *ran_by)
         })
     }
 
@@ -458,9 +463,10 @@ impl<'j, 'a> Keys<'j, 'a> {
                 if self.line(sight.key).made_at(sight.at).is_some() {
                     return false;
                 }
-                self.placed.insert(at, (sight.at, sight.line));
+                let revision = self.ran_by.get(&at).copied().unwrap_or(sight.at);
+                self.placed.insert(at, (revision, sight.line));
                 self.checker.note_placed(at);
-                self.write(at, sight.at, false);
+                self.write(at, revision, false);
                 true
             }
             What::Absent => {
@@ -469,7 +475,8 @@ impl<'j, 'a> Keys<'j, 'a> {
                 if version.at >= sight.at {
                     return false;
                 }
-                // The deletion is used up. The other writes of its transaction stay open.
+                // The deletion is used up. The other writes of its transaction stay open, up to here.
+                self.ran_by.entry(at).or_insert(sight.at);
                 self.unknown.entry(sight.key).or_default().retain(|open| *open != at);
                 self.checker.note_placed(at);
                 self.line(sight.key).end(version, sight.at);
