@@ -1912,7 +1912,7 @@ pub enum ProblemCode {
     SlowDisk = 40,
     /// There were more than 5 unplanned elections in 15 minutes.
     FrequentElections = 41,
-    /// A member has restarted more than three times in 30 minutes.
+    /// A member has restarted more than three times in 30 minutes, without a graceful stop.
     NodeRestarting = 42,
     /// A member rejects calls because of overload. A warning after 10 minutes.
     Overloaded = 43,

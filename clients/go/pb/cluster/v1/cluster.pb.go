@@ -233,7 +233,7 @@ const (
 	ProblemCode_PROBLEM_CODE_SLOW_DISK ProblemCode = 40
 	// There were more than 5 unplanned elections in 15 minutes.
 	ProblemCode_PROBLEM_CODE_FREQUENT_ELECTIONS ProblemCode = 41
-	// A member has restarted more than three times in 30 minutes.
+	// A member has restarted more than three times in 30 minutes, without a graceful stop.
 	ProblemCode_PROBLEM_CODE_NODE_RESTARTING ProblemCode = 42
 	// A member rejects calls because of overload. A warning after 10 minutes.
 	ProblemCode_PROBLEM_CODE_OVERLOADED ProblemCode = 43

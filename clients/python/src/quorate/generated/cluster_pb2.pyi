@@ -187,7 +187,7 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     PROBLEM_CODE_FREQUENT_ELECTIONS: _ProblemCode.ValueType  # 41
     """There were more than 5 unplanned elections in 15 minutes."""
     PROBLEM_CODE_NODE_RESTARTING: _ProblemCode.ValueType  # 42
-    """A member has restarted more than three times in 30 minutes."""
+    """A member has restarted more than three times in 30 minutes, without a graceful stop."""
     PROBLEM_CODE_OVERLOADED: _ProblemCode.ValueType  # 43
     """A member rejects calls because of overload. A warning after 10 minutes."""
     PROBLEM_CODE_INTERNAL_ERRORS: _ProblemCode.ValueType  # 44
@@ -295,7 +295,7 @@ PROBLEM_CODE_SLOW_DISK: ProblemCode.ValueType  # 40
 PROBLEM_CODE_FREQUENT_ELECTIONS: ProblemCode.ValueType  # 41
 """There were more than 5 unplanned elections in 15 minutes."""
 PROBLEM_CODE_NODE_RESTARTING: ProblemCode.ValueType  # 42
-"""A member has restarted more than three times in 30 minutes."""
+"""A member has restarted more than three times in 30 minutes, without a graceful stop."""
 PROBLEM_CODE_OVERLOADED: ProblemCode.ValueType  # 43
 """A member rejects calls because of overload. A warning after 10 minutes."""
 PROBLEM_CODE_INTERNAL_ERRORS: ProblemCode.ValueType  # 44
