@@ -484,7 +484,7 @@ pub fn with_advice(error: StoreError) -> StoreError {
     if error.is_corruption() { error.with_advice(LOST_MEMBER) } else { error }
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -1,9 +1,9 @@
 //! The files `repairs` and `starts`: when this disk needed its last repairs, and when its node was started
 //! since its last graceful stop. They only feed the list of problems, so a line that cannot be read is ignored.
 
-use std::{fs, io, path::Path};
+use std::{fs, path::Path};
 
-use crate::{Error, sealed};
+use crate::{Error, data_dir, sealed};
 use quorate_types::{Duration, LogTime};
 
 const REPAIRS_FILE: &str = "repairs";
@@ -51,12 +51,7 @@ pub fn record_start(directory: &Path, now: LogTime) -> Result<(), Error> {
 /// If the disk fails.
 pub fn forget_starts(directory: &Path) -> Result<(), Error> {
     let path = directory.join(STARTS_FILE);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Error::io("remove", path.display().to_string(), error))
-        }
-        _ => Ok(()),
-    }
+    data_dir::remove(&path).map_err(|error| Error::io("remove", path.display().to_string(), error))
 }
 
 /// A time can be in the future, because the clock may have been set back.
@@ -109,5 +104,9 @@ mod tests {
         }
         let counts = [20, 32, 50].map(|number| recent_restarts(directory.path(), minute(number)));
         assert_eq!(counts, [2, 1, 0]);
+        for _ in 0..2 {
+            forget_starts(directory.path()).expect("a missing file is no error");
+            assert_eq!(recent_restarts(directory.path(), minute(20)), 0);
+        }
     }
 }
