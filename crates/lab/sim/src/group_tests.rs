@@ -10,7 +10,11 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{AdvanceTime, Command, command::Op},
-    group::v1::{Action, FetchRequest, ListRequest, Progress, SettleRequest, Settlement},
+    event::v1::{AppendRequest, Event, TrimStreamRequest, trim_stream_request::Before},
+    group::v1::{
+        Action, CreateRequest, FetchRequest, Group, ListRequest, Progress, SeekRequest,
+        SettleRequest, Settlement,
+    },
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{Applied, COMMAND_VERSION, Limits, MachineConfig, testing::Harness};
@@ -103,4 +107,28 @@ fn groups_follow_the_model_under_filters_trims_and_deletions() {
     for seed in 0..CASES {
         assert_eq!(run(seed), Ok(()), "case {seed}");
     }
+}
+
+/// Removes 100 events of a new group, and seeks to `from` before all are swept. Returns how many the
+/// group has missed at the seek, and in the end.
+fn missed_around_a_seek(from: u64) -> Result<[u64; 2], Broken> {
+    let mut case = Case { h: Harness::new(), model: Groups::default() };
+    let group = Some(Group { name: "g".into(), ..Group::default() });
+    case.apply(Op::CreateGroup(CreateRequest { group, ..Default::default() }))?;
+    for (stream, count) in [("kept", 2), ("s", 100)] {
+        let (stream, event) = (stream.into(), Event { r#type: "T".into(), ..Event::default() });
+        let events = vec![event; count];
+        case.apply(Op::Append(AppendRequest { stream, events, ..Default::default() }))?;
+    }
+    let (stream, before) = ("s".into(), Some(Before::BeforeVersion(101)));
+    case.apply(Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() }))?;
+    case.apply(Op::SeekGroup(SeekRequest { group: "g".into(), from, ..Default::default() }))?;
+    let at_seek = case.h.view().groups(&ListRequest::default()).unwrap().groups[0].missed_count;
+    Ok([at_seek, case.rest()?[0].missed_count])
+}
+
+#[test]
+fn only_a_seek_that_moves_a_group_ends_its_count_of_earlier_removals() {
+    assert_eq!(missed_around_a_seek(1), Ok([32, 100]));
+    assert_eq!(missed_around_a_seek(2), Ok([32, 32]));
 }

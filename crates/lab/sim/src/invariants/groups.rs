@@ -154,7 +154,7 @@ impl Groups {
                 continue;
             };
             if let Some(Some(done)) = outcomes.get(&(call.node_id, call.boot, call.sequence)) {
-                changed |= self.follow(&op, done, entry.time.as_millis())?;
+                changed |= self.follow(&op, done, entry.time.as_millis(), view)?;
             }
         }
         if !changed {
@@ -167,8 +167,8 @@ impl Groups {
         self.recount(applied, view)
     }
 
-    /// Follows a command. Returns whether it concerns groups.
-    fn follow(&mut self, op: &Op, done: &Done, now: u64) -> Result<bool, Broken> {
+    /// Follows a command. Returns whether it concerns groups. `view` may show later entries too.
+    fn follow(&mut self, op: &Op, done: &Done, now: u64, view: &View) -> Result<bool, Broken> {
         let Self { log, groups, requests, .. } = self;
         let id = policy(op).request_id();
         let is_of_group = matches!(done, Done::CreateGroup(_) | Done::Settle(_));
@@ -189,8 +189,14 @@ impl Groups {
                 }
             }
             (Op::SeekGroup(seek), Done::SeekGroup(done)) => {
-                let progress = done.progress.clone().unwrap_or_default();
-                groups.get_mut(&seek.group).expect(KNOWN).moved(log, seek, &progress);
+                let model = groups.get_mut(&seek.group).expect(KNOWN);
+                let mut progress = done.progress.clone().unwrap_or_default();
+                let moved_at = view.group_moved_at(&seek.group).expect(READABLE);
+                // A group that stays goes on counting the removed events that are not swept yet.
+                if moved_at.is_some_and(|index| index < log.index) {
+                    progress.missed_count = progress.missed_count.max(model.missed(log));
+                }
+                model.moved(log, seek, &progress);
             }
             (_, Done::CreateGroup(done)) => {
                 let settings = done.group.clone().unwrap_or_default();

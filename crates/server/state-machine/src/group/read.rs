@@ -20,7 +20,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::LogTime;
+use quorate_types::{LogIndex, LogTime};
 
 use super::{
     backlog::BacklogScan,
@@ -106,6 +106,17 @@ impl View {
         let (progress, _) =
             row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
         Ok(DescribeResponse { progress: Some(progress), consumers })
+    }
+
+    /// The entry that created or last moved a group; 0 if that was before a restore. A seek does
+    /// not move a group that is at the target and has no rows.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn group_moved_at(&self, name: &str) -> Result<Option<LogIndex>, StoreError> {
+        let row = write_buffer::load::<GroupRow>(self.reader().as_ref(), &group_key(name))?;
+        let id_base = self.counters()?.id_base;
+        Ok(row.map(|row| LogIndex::new(row.id.saturating_sub(id_base))))
     }
 
     /// What a fetch of this consumer would find. `seen` keeps how far the callers have searched, so
