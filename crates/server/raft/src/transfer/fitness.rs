@@ -4,7 +4,7 @@
 //! over to a voter that is fit. Without one it stays, because a trouble that all members have is not
 //! cured by an election.
 
-use crate::{Raft, Reach, Ready};
+use crate::{Raft, Reach, Ready, state::Role};
 use quorate_types::{Duration, plant};
 
 /// The delay before a leader retries a transfer. Writes wait during a transfer.
@@ -49,6 +49,19 @@ impl Raft {
         self.is_leader() && self.syncs.is_outpaced(self.hard.commit, self.now)
     }
 
+    /// Whether a quorum of the others could commit, but some of them wait for older entries from
+    /// this leader's disk. A disk that hangs then stops the commits that would outpace it.
+    fn is_disk_awaited(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        self.is_quorum(|id| {
+            leading.progress.get(&id).is_some_and(|member| {
+                let is_ahead = member.matched > self.hard.commit;
+                let waits = member.reading.is_some();
+                member.is_fit() && self.is_recent(member.contact) && (is_ahead || waits)
+            })
+        })
+    }
+
     /// Begins a transfer if this member leads and is unfit, and another voter is fit.
     pub(crate) fn transfer_if_unfit(&mut self, ready: &mut Ready) {
         if !self.is_leader() || self.is_transferring() || self.now < self.transfer_retry_at {
@@ -74,7 +87,7 @@ impl Raft {
             Some("this node's data is damaged")
         } else if self.unfit {
             Some("this node lacks disk space, or its state machine has stalled")
-        } else if self.stalled && self.is_disk_outpaced() {
+        } else if self.stalled && (self.is_disk_outpaced() || self.is_disk_awaited()) {
             Some("the log's disk has stalled")
         } else if is_disk_slow {
             Some("the log's disk is slow")

@@ -144,6 +144,21 @@ fn rule_21_a_leader_hands_over_when_the_others_recover_from_a_common_hang() {
 }
 
 #[test]
+fn rule_21_a_leader_hands_over_if_a_quorum_needs_older_entries_from_its_hanging_disk() {
+    let mut network = led_by_the_first();
+    network.cut.insert((n(1), n(3)));
+    network.propose(1, "missed");
+    network.run(ms(100));
+    // This network ends no read from a disk.
+    network.step(1, Input::Evict { through: network.commit(1) });
+    network.heal();
+    let committed = network.commit(1);
+    Disks::of(&mut network, &[u64::from(u32::MAX), 10, 10]).run_busy(&mut network, ms(2_500));
+    assert_eq!(network.leader(), Some(2));
+    assert!(network.commit(3) > committed);
+}
+
+#[test]
 fn rule_21_an_unfit_leader_hands_over_only_to_a_fit_voter() {
     let mut network = led_by_the_first();
     network.step(2, Input::Unfit(true));
