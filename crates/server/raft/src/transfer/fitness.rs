@@ -49,14 +49,15 @@ impl Raft {
         self.is_leader() && self.syncs.is_outpaced(self.hard.commit, self.now)
     }
 
-    /// Whether a quorum of the others could commit, but some of them wait for older entries from
-    /// this leader's disk. A disk that hangs then stops the commits that would outpace it.
+    /// Whether a quorum of the others could commit if this leader's disk gave them the old entries
+    /// that they wait for. A disk that hangs then stops the commits that would outpace it.
     fn is_disk_awaited(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         self.is_quorum(|id| {
             leading.progress.get(&id).is_some_and(|member| {
                 let is_ahead = member.matched > self.hard.commit;
-                let waits = member.reading.is_some();
+                let advances = member.advanced_at.is_some_and(|at| self.is_recent(at));
+                let waits = member.reading.is_some() && !advances;
                 member.is_fit() && self.is_recent(member.contact) && (is_ahead || waits)
             })
         })
