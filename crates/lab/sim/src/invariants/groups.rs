@@ -190,13 +190,11 @@ impl Groups {
             }
             (Op::SeekGroup(seek), Done::SeekGroup(done)) => {
                 let model = groups.get_mut(&seek.group).expect(KNOWN);
-                let mut progress = done.progress.clone().unwrap_or_default();
-                let moved_at = view.group_moved_at(&seek.group).expect(READABLE);
-                // A group that stays goes on counting the removed events that are not swept yet.
-                if moved_at.is_some_and(|index| index < log.index) {
-                    progress.missed_count = progress.missed_count.max(model.missed(log));
+                let moved = model.moved(log, seek, &done.progress.clone().unwrap_or_default());
+                match view.group_moved_at(&seek.group).expect(READABLE) {
+                    Some(index) if index < log.index => model.check_stays(log, &moved, now)?,
+                    _ => *model = moved,
                 }
-                model.moved(log, seek, &progress);
             }
             (_, Done::CreateGroup(done)) => {
                 let settings = done.group.clone().unwrap_or_default();
@@ -367,16 +365,27 @@ impl Model {
             && is_after(&self.before, event)
     }
 
-    fn moved(&mut self, log: &Log, seek: &SeekRequest, progress: &Progress) {
+    /// The group after a seek that moves it.
+    fn moved(&self, log: &Log, seek: &SeekRequest, progress: &Progress) -> Self {
         let in_flight = self.given.iter().filter(|(_, last)| last.due.is_some());
-        *self = Self {
+        Self {
             settings: self.settings.clone(),
             before: log.trimmed.clone(),
             from: if seek.from_end { progress.last + 1 } else { seek.from },
             missed_before: progress.missed_count,
             ended: in_flight.map(|(&position, last)| (position, last.id)).take(2).collect(),
             ..Self::default()
-        };
+        }
+    }
+
+    /// Checks a seek that has left the group as it is, so that it still counts earlier removals.
+    fn check_stays(&self, log: &Log, moved: &Self, now: u64) -> Result<(), Broken> {
+        let mut kept = log.events.values().filter(|event| log.is_kept(event));
+        let is_at_target = kept.all(|event| self.must_deliver(event) == moved.must_deliver(event));
+        let is_open = |at: &u64| self.is_held(*at, now) || log.is_kept(&log.events[at]);
+        require(is_at_target && !self.given.keys().any(is_open), "group-once", || {
+            format!("{} has ignored a seek to {}", self.settings.name, moved.from)
+        })
     }
 
     /// When a delivery times out that begins now.

@@ -108,8 +108,8 @@ impl View {
         Ok(DescribeResponse { progress: Some(progress), consumers })
     }
 
-    /// The entry that created or last moved a group; 0 if that was before a restore. A seek does
-    /// not move a group that is at the target and has no rows.
+    /// The entry that created a group, or the last seek that moved it; 0 if that was before a
+    /// restore. A seek does not move a group that is at the target and has delivered nothing since.
     ///
     /// # Errors
     /// If the store cannot be read.

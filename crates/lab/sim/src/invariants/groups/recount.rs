@@ -8,13 +8,6 @@ use quorate_proto::group::v1::Progress;
 use super::{Log, Model};
 
 impl Model {
-    /// How many events a group without deliveries has missed, apart from compacted ones.
-    pub(super) fn missed(&self, log: &Log) -> u64 {
-        let open = log.events.values().filter(|event| self.must_deliver(event));
-        let removed = open.filter(|event| !log.is_kept(event) && !log.is_compacted(event.position));
-        self.missed_before + removed.count() as u64
-    }
-
     pub(super) fn recount(
         &self,
         log: &Log,
