@@ -159,6 +159,23 @@ fn rule_21_a_leader_hands_over_if_a_quorum_needs_older_entries_from_its_hanging_
 }
 
 #[test]
+fn a_stalled_leader_stays_while_the_member_that_reads_from_its_disk_has_just_advanced() {
+    let mut network = led_by_the_first();
+    network.cut.insert((n(1), n(3)));
+    network.propose(1, "missed");
+    network.settle();
+    network.step(1, Input::Evict { through: network.commit(1) });
+    network.heal();
+    network.disk_stands.insert(n(1));
+    network.propose(1, "waits");
+    network.step(1, Input::DiskStalled(true));
+    network.run(ms(300));
+    assert_eq!(network.leader(), Some(1));
+    network.run(ms(2_000));
+    assert_eq!(network.leader(), Some(2));
+}
+
+#[test]
 fn rule_21_an_unfit_leader_hands_over_only_to_a_fit_voter() {
     let mut network = led_by_the_first();
     network.step(2, Input::Unfit(true));
