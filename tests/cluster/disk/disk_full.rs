@@ -6,7 +6,8 @@ mod equal_disk;
 mod views;
 
 use std::{
-    env, fs, io,
+    env, fs,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     process,
     time::Duration,
@@ -126,6 +127,20 @@ impl Node {
         eventually("the shortage to begin or end", is_so).await;
     }
 
+    /// Takes space, as another program would, until puts are refused. With the 16 MiB that the state has
+    /// reserved, the rest is just below the limit. A merge may free more meanwhile, which is taken too.
+    async fn cause_shortage(&self, dir: &Path) {
+        let file = fs::File::options().append(true).create(true).open(dir.join("fill"));
+        let mut file = file.expect("it opens");
+        eventually("the shortage to begin", async || {
+            while quorate_storage::free_bytes(dir).expect("it is mounted") > (14 * MIB) as u64 {
+                file.write_all(&[1; MIB / 16]).expect("it fits");
+            }
+            (!self.has_space().await).then_some(())
+        })
+        .await;
+    }
+
     /// Deletes `count` long keys in ranges of `step`, and does what each refusal says.
     async fn delete_as_advised(&self, count: usize, mut step: usize) {
         let (kv, give_up) = (self.client.kv(), Instant::now() + 4 * LIMIT);
@@ -228,9 +243,7 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
     };
     write_until_refused(&dir, append).await;
     // Events leave 64 MiB for coordination, so another program must take them.
-    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 14 * MIB;
-    fs::write(dir.join("fill"), vec![1; taken]).expect("it fits");
-    node.wait_for_space(false).await;
+    node.cause_shortage(&dir).await;
     let delete = DeleteStreamRequest { stream: "s".into(), ..Default::default() };
     node.client.events().delete_stream(delete).await.expect("deletions still work");
     // On a busy machine the sweep takes longer than the limit for one condition.
@@ -320,10 +333,7 @@ async fn changes_of_health_stop_before_their_history_fills_the_disk() {
         ..Default::default()
     };
     node.client.discovery().register_instance(register).await.expect("registered");
-    // With the 16 MiB that the state has reserved, this is just below the limit.
-    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 14 * MIB;
-    fs::write(dir.join("fill"), vec![1; taken]).expect("it fits");
-    node.wait_for_space(false).await;
+    node.cause_shortage(&dir).await;
     let mut accepted = 0;
     loop {
         let request = SetInstanceHealthRequest {
