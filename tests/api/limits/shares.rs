@@ -225,38 +225,43 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
         clients.push(client);
     }
     let [shop, bank] = &clients[..] else { unreachable!() };
-    // Each pattern takes memory that no cache can give back.
-    let select = |source: &str, patterns: usize| {
+    // A node whose memory is full may refuse to plan a statement, so all queries are created first.
+    let create_paused = async |client: &Client, name: &str, source: &str, patterns: usize| {
+        // Each pattern takes memory that no cache can give back.
         let matches = (0..patterns).map(|n| format!("REGEXP(CAST(n AS STRING), '[0-9]|x{n}')"));
-        format!("SELECT n FROM `{source}` WHERE {}", Vec::from_iter(matches).join(" AND "))
+        let filter = Vec::from_iter(matches).join(" AND ");
+        let insert = format!("INSERT INTO STREAM '{name}' SELECT n FROM `{source}` WHERE {filter}");
+        client.sql(insert).await.expect("created");
+        status(client, name, QueryState::Running).await;
+        client.sql(format!("PAUSE QUERY `{name}`")).await.expect("paused");
     };
-    // Planning counts its memory once it has taken a time slice, so a full node may ask for a retry.
-    let create = async |client: &Client, name: &str, select: String| {
-        let statement = format!("INSERT INTO STREAM '{name}' {select}");
-        let attempt = async || match client.sql(statement.clone()).await {
-            Err(error) if error.reason() == Some(Reason::Overloaded) => None,
-            created => Some(created),
-        };
-        eventually("the statement to be planned", attempt).await.expect("created");
-    };
+    let names = Vec::from_iter((1..=8).map(|number| format!("shop/{number}")));
+    for name in &names {
+        create_paused(shop, name, "shop/t", 6).await;
+    }
+    create_paused(bank, "bank/large", "bank/t", 7).await;
+
     // Idle queries fill the memory, until the next one is paused.
-    let (mut count, mut paused) = (0, None);
-    while paused.is_none() {
-        count += 1;
-        let name = format!("shop/{count}");
-        create(shop, &name, select("shop/t", 6)).await;
+    append(shop, "shop/in", [json!({"n": 20})]).await;
+    let mut running = Vec::new();
+    let last = loop {
+        let name = names.get(running.len()).expect("they do not all fit");
+        shop.sql(format!("RESUME QUERY `{name}`")).await.expect("resumed");
         let settled = eventually("the query to settle", async || {
             let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
-            let query = all.into_iter().find(|query| query.name == name)?;
-            (!query.reason.is_empty() || query.progress.as_ref()?.caught_up).then_some(query)
-        });
-        paused = Some(settled.await).filter(|query| query.state() == QueryState::Paused);
-    }
-    let last = paused.expect("the loop has ended");
+            let query = all.into_iter().find(|query| query.name == *name)?;
+            (!query.reason.is_empty() || query.progress.as_ref()?.rows == 21).then_some(query)
+        })
+        .await;
+        if settled.state() == QueryState::Paused {
+            break settled;
+        }
+        running.push(name);
+    };
     assert!(last.reason.contains("resumes by itself"), "{}", last.reason);
     shop.sql(format!("PAUSE QUERY `{}`", last.name)).await.expect("paused");
 
-    create(bank, "bank/large", select("bank/t", 7)).await;
+    bank.sql("RESUME QUERY `bank/large`").await.expect("resumed");
     status(bank, "bank/large", QueryState::Running).await;
     let evicted = eventually("an eviction", async || {
         let all = shop.sql_queries(ListQueriesRequest::default()).await.ok()?.queries;
@@ -266,13 +271,13 @@ async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself()
     assert!(!cluster.log(1).lines().any(|line| line.contains("paused") && line.contains("bank/")));
 
     bank.sql("DROP QUERY `bank/large`").await.expect("dropped");
-    for name in (1..count).map(|number| format!("shop/{number}")).filter(|name| *name != evicted) {
+    for name in running.into_iter().filter(|name| **name != evicted) {
         shop.sql(format!("DROP QUERY `{name}`")).await.expect("dropped");
     }
-    append(shop, "shop/in", [json!({"n": 20})]).await;
+    append(shop, "shop/in", [json!({"n": 21})]).await;
     eventually("the next event", async || {
         let query = status(shop, &evicted, QueryState::Running).await;
-        (query.progress?.rows == 21).then_some(())
+        (query.progress?.rows == 22).then_some(())
     })
     .await;
     assert_eq!(status(shop, &last.name, QueryState::Paused).await.reason, "paused by PAUSE QUERY");
