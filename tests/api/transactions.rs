@@ -486,6 +486,10 @@ async fn a_client_that_may_only_write_is_warned_once_of_a_resource_without_a_res
 
     let path = shell.dir.path().join("log");
     let file = std::sync::Mutex::new(fs::File::create(&path).unwrap());
+    // With only one dispatcher, another test's thread could disable the line for all threads.
+    let _first = tracing::Dispatch::new(
+        tracing_subscriber::fmt().with_max_level(tracing::level_filters::LevelFilter::OFF).finish(),
+    );
     let _logging =
         tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(file).finish());
     let client = cluster.client_as(Token::from_file(&shell.dir.path().join("app")).ok());

@@ -8,6 +8,7 @@ use std::{
 use tracing::{
     Subscriber,
     field::{Field, Visit},
+    level_filters::LevelFilter,
     span::{Attributes, Id},
 };
 use tracing_subscriber::{
@@ -42,12 +43,11 @@ impl Visit for Words {
 #[tokio::test(start_paused = true)]
 async fn each_attempt_is_a_span_with_its_endpoint_and_number() {
     let seen = Seen::default();
+    // With only one dispatcher, the first thread that reaches a span decides for all threads whether
+    // it is enabled, and other tests run in parallel. So the first dispatcher lets none reach it.
+    let _first = tracing::Dispatch::new(tracing_subscriber::registry().with(LevelFilter::OFF));
     let _guard =
         tracing::subscriber::set_default(tracing_subscriber::registry().with(seen.clone()));
-    // With only one dispatcher, the first thread that reaches a span decides for all threads
-    // whether it is enabled, and other tests run in parallel.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    tracing::callsite::rebuild_interest_cache();
     let fleet = Fleet::of(2);
     let balance = round_robin(&fleet);
     fleet.until_view(&balance, |view| view.endpoints.iter().all(|e| e.state == "READY")).await;
