@@ -37,7 +37,7 @@ use crate::{
 };
 use quorate_resilience::{
     Deadline,
-    grpc::{NotSent, Outcome, Tried, code_of, set_timeout},
+    grpc::{NotSent, Outcome, Tried, code_in, code_of, set_timeout},
 };
 use quorate_runtime::Clock;
 use quorate_types::Duration;
@@ -489,7 +489,7 @@ async fn exchange(
             () = timer => return Err(CallError::Broken(deadline_exceeded().into())),
         },
     };
-    let response = match answered {
+    let mut response = match answered {
         Ok(response) => response,
         // This only shows that the connection is closed, not that the endpoint fails.
         Err(not_sent @ CallError::NotSent(..)) => {
@@ -500,6 +500,11 @@ async fn exchange(
     };
     if let Some(code) = code_of(&response) {
         call.ended(Outcome::Status(code));
+        if code_in(response.headers()).is_none() {
+            // tonic would take a proxy's error page for an open stream of malformed messages.
+            let status = Status::new(code, format!("the response is HTTP {}", response.status()));
+            status.add_header(response.headers_mut()).expect("it has no details");
+        }
         return Ok(response);
     }
     call.responded();

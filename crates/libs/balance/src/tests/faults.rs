@@ -12,6 +12,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tonic::{Code, body::Body};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tower::ServiceExt as _;
 
 use super::{
@@ -197,8 +198,8 @@ async fn the_least_and_the_largest_settings_serve_calls() {
     }
 }
 
-/// A server that answers `/ok` at once and nothing else, and drops each connection at its 30th other
-/// call. Returns its address and counts its connections.
+/// A server that answers `/ok` at once, a watch with a proxy's error page, and nothing else. It drops each
+/// connection at its 30th other call. Returns its address and counts its connections.
 async fn defensive(tasks: &mut JoinSet<()>, connections: Arc<AtomicU32>) -> Static {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -213,6 +214,12 @@ async fn defensive(tasks: &mut JoinSet<()>, connections: Arc<AtomicU32>) -> Stat
                     let _ = respond.send_response(ok.expect("a response"), true);
                     continue;
                 }
+                if request.uri().path() == "/grpc.health.v1.Health/Watch" {
+                    let head = Response::builder().status(504).body(()).expect("a response");
+                    let mut body = respond.send_response(head, false).expect("it is open");
+                    body.send_data("<html>Gateway Time-out</html>".into(), true).expect("sent");
+                    continue;
+                }
                 held.push(respond);
                 if held.len() == 30 {
                     break;
@@ -225,6 +232,16 @@ async fn defensive(tasks: &mut JoinSet<()>, connections: Arc<AtomicU32>) -> Stat
 
 fn to(path: &str) -> Request<Body> {
     Request::post(path).body(Body::empty()).expect("a path")
+}
+
+#[tokio::test]
+async fn the_error_page_of_a_proxy_fails_a_stream_before_it_opens_with_the_code_of_its_status() {
+    let mut tasks = JoinSet::new();
+    let server = defensive(&mut tasks, Arc::default()).await;
+    let mut client = HealthClient::new(Balancer::builder().resolve(server));
+    let status = client.watch(HealthCheckRequest::default()).await.expect_err("it is no stream");
+    assert_eq!(status.code(), Code::Unavailable, "{status}");
+    assert!(status.message().contains("504 Gateway Timeout"), "{status}");
 }
 
 #[tokio::test]

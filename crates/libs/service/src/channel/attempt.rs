@@ -56,7 +56,7 @@ impl Shared {
         };
         if let Some(code) = code_of(&response) {
             report.record(Outcome::Status(code));
-            if code_in(response.headers()).is_none() {
+            if !response.status().is_success() {
                 let message = format!("{} answered with HTTP {}", self.service, response.status());
                 Status::new(code, message)
                     .add_header(response.headers_mut())
