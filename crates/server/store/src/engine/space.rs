@@ -3,14 +3,18 @@
 //! An extent is written once, and is free again when it is dropped. The last checkpoint and every
 //! snapshot hold their extents, so nothing that they may read is overwritten. Pages that were damaged
 //! get no new data until the next start.
+//!
+//! The file is sparse: free pages beyond a reserve return their blocks to the file system. A page that
+//! has its blocks is *backed*. Only such a page can be written on a full disk.
 
-use core::{fmt, ops::Range};
+use core::{fmt, iter, ops::Range};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex},
 };
 
+use rangemap::RangeSet;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,6 +28,8 @@ pub(super) const PAGE: u64 = 4096;
 pub(super) const DATA_START: u64 = 2 * PAGE;
 /// About the most pieces of an extent; a superblock can list them.
 const PIECES_MAX: u64 = 128;
+/// The most pages that one call reserves. It is small, because a call that fails may have backed some.
+const RESERVE_PAGES_MAX: u64 = 64;
 /// The maximum number of zeroes in one write, in bytes.
 const ZEROES_MAX: u64 = 256 << 10;
 /// The largest summary or part of the manifest in which a flipped bit is searched, in bytes.
@@ -96,6 +102,15 @@ struct Free {
     awaited: BTreeSet<u64>,
     /// The offsets of the pages that were damaged. They are wiped like others, but not allocated.
     bad: BTreeSet<u64>,
+    /// The pages that are known to be backed, free or not.
+    backed: RangeSet<u64>,
+}
+
+/// The free pages that an extent may get.
+#[derive(Clone, Copy)]
+enum Pages {
+    Any,
+    Backed,
 }
 
 /// Consecutive bytes of the file, from the start of a page.
@@ -105,6 +120,13 @@ pub(super) struct Piece {
     pub(super) offset: u64,
     #[prost(uint64, tag = "2")]
     len: u64,
+}
+
+impl Piece {
+    /// The offsets of its whole pages.
+    const fn pages(self) -> Range<u64> {
+        self.offset..self.offset + self.len.next_multiple_of(PAGE)
+    }
 }
 
 /// Immutable bytes in one or more pieces.
@@ -167,10 +189,16 @@ impl Space {
         work(&mut **lock(&self.writer)).map_err(|error| self.error(error))
     }
 
-    /// Writes bytes to the lowest free pages, without a sync.
+    /// Writes bytes to the lowest free pages, without a sync. On a full disk it takes backed ones.
     pub(super) fn write(self: &Arc<Self>, bytes: &mut Vec<u8>) -> Result<Extent> {
         let len = bytes.len();
-        let extent = Extent { space: Arc::clone(self), pieces: self.allocate(len as u64) };
+        let allocate = |pages| self.allocate(pages, len as u64);
+        let extent = allocate(Pages::Any)
+            .filter(|extent| extent.pieces.iter().all(|piece| self.back(piece.pages())))
+            .or_else(|| allocate(Pages::Backed))
+            // The write fails by itself if it has no space.
+            .or_else(|| allocate(Pages::Any))
+            .expect("the file can grow");
         // The system would read a page before it writes a part of it.
         bytes.resize(len.next_multiple_of(PAGE as usize), 0);
         let mut rest = &bytes[..];
@@ -184,30 +212,32 @@ impl Space {
         Ok(extent)
     }
 
-    fn allocate(&self, mut left: u64) -> Vec<Piece> {
-        let mut free = lock(&self.free);
-        let mut pieces = Vec::new();
+    /// `None` if there are too few of these pages.
+    fn allocate(self: &Arc<Self>, pages: Pages, mut left: u64) -> Option<Extent> {
+        let mut extent = Extent { space: Arc::clone(self), pieces: Vec::new() };
         let mut from = 0;
         let min_len = self.piece_min.max(left / PIECES_MAX);
         while left > 0 {
-            let (offset, len) = free.first_good(from, left.min(min_len));
-            let len = len.min(left);
-            let piece = Piece { offset, len };
+            let mut free = lock(&self.free);
+            let (offset, len) = free.first_good(pages, from, left.min(min_len))?;
+            let piece = Piece { offset, len: len.min(left) };
             assert!(free.take(piece), "the pages are free");
-            pieces.push(piece);
+            extent.pieces.push(piece);
             from = offset;
-            left -= len;
+            left -= piece.len;
         }
-        pieces
+        Some(extent)
     }
 
     /// Takes the pieces that a manifest names. They may be beyond the end of a file that was cut off.
     pub(super) fn claim(self: &Arc<Self>, pieces: Vec<Piece>) -> Result<Extent> {
         let mut free = lock(&self.free);
         for piece in &pieces {
-            if !free.take(*piece) {
-                return Err(self.corrupt(format_args!("offset {} is used twice", piece.offset)));
+            if piece.len == 0 || !free.take(*piece) {
+                let offset = piece.offset;
+                return Err(self.corrupt(format_args!("offset {offset} is empty, or used twice")));
             }
+            free.backed.insert(piece.pages());
         }
         Ok(Extent { space: Arc::clone(self), pieces })
     }
@@ -226,30 +256,60 @@ impl Space {
         Ok(allocated.saturating_sub(free.end - holes))
     }
 
-    /// Reserves the blocks of the `bytes` that are written next, so that other programs cannot take
-    /// them. With `releases`, it first returns those of all other free pages to the file system. No
-    /// other thread may write meanwhile.
-    pub(super) fn reserve(&self, bytes: u64, releases: bool) -> Result<()> {
+    /// Keeps the lowest free pages that are or can be backed, up to `bytes`, so that other programs
+    /// cannot take their blocks. Returns how many bytes that are. With `releases`, the later free pages
+    /// return their blocks to the file system. No other thread may write meanwhile.
+    pub(super) fn reserve(&self, bytes: u64, releases: bool) -> Result<u64> {
         let len = self.file(|file| file.len())?;
+        let mut left = bytes.next_multiple_of(PAGE);
         let free = lock(&self.free);
-        let holes = free.holes.iter().filter(|(_, len)| **len >= self.piece_min);
-        let end = (free.end, len.saturating_sub(free.end).max(bytes));
-        let ranges: Vec<_> = holes.map(|(offset, len)| (*offset, *len)).chain([end]).collect();
+        let last = len.next_multiple_of(PAGE).max(free.end + left);
+        let ranges = free.ranges_from(0).filter(|range| range.end - range.start >= self.piece_min);
+        let ranges: Vec<_> = ranges.map(|range| range.start..range.end.min(last)).collect();
         drop(free);
-        self.file(|file| {
-            let mut left = bytes;
-            let mut reserved = Vec::new();
-            for (offset, len) in ranges {
-                let kept = len.min(left);
-                left -= kept;
-                reserved.extend((kept > 0).then_some((offset, kept)));
-                if releases && kept < len {
-                    file.release(offset + kept, len - kept);
-                }
+        for Range { mut start, end } in ranges {
+            while left > 0 && start < end {
+                let (len, is_backed) = self.back_first(start..end.min(start + left));
+                start += len;
+                left -= if is_backed { len } else { 0 };
             }
-            reserved.into_iter().for_each(|(offset, len)| file.reserve(offset, len));
-            Ok(())
-        })
+            if releases && start < end {
+                self.release(start, end - start);
+            }
+        }
+        Ok(bytes.saturating_sub(left))
+    }
+
+    /// Tries to back a range. Returns whether all of it is backed now.
+    fn back(&self, Range { mut start, end }: Range<u64>) -> bool {
+        while start < end {
+            let (len, true) = self.back_first(start..end) else { return false };
+            start += len;
+        }
+        true
+    }
+
+    /// Tries to back the first pages of a range. Returns their bytes, and whether they are backed now.
+    fn back_first(&self, range: Range<u64>) -> (u64, bool) {
+        let gap = lock(&self.free).backed.gaps(&range).next().unwrap_or(range.end..range.end);
+        if gap.start > range.start {
+            return (gap.start - range.start, true);
+        }
+        let len = (gap.end - gap.start).min(RESERVE_PAGES_MAX * PAGE);
+        let is_backed = lock(&self.writer).reserve(gap.start, len);
+        if is_backed {
+            lock(&self.free).backed.insert(gap.start..gap.start + len);
+        }
+        (len, is_backed)
+    }
+
+    /// Returns the blocks of free pages to the file system; `false` if it cannot take them.
+    fn release(&self, offset: u64, len: u64) -> bool {
+        let is_released = lock(&self.writer).release(offset, len);
+        if is_released {
+            lock(&self.free).backed.remove(Piece { offset, len }.pages());
+        }
+        is_released
     }
 
     /// The bytes of all extents, in whole pages.
@@ -284,13 +344,12 @@ impl Space {
             let whole = end.min(len).saturating_sub(start);
             let written = whole.min(ZEROES_MAX);
             // Zeroes would need disk space where blocks were released before.
-            let wiped = self.file(|file| {
-                if whole == 0 || file.release(start, whole) {
-                    Ok(whole)
-                } else {
-                    file.write_at(&vec![0; written as usize], start).map(|()| written)
-                }
-            })?;
+            let wiped = if whole == 0 || self.release(start, whole) {
+                whole
+            } else {
+                self.file(|file| file.write_at(&vec![0; written as usize], start))?;
+                written
+            };
             from = start + wiped;
             budget = budget.saturating_sub(written);
         }
@@ -301,7 +360,11 @@ impl Space {
     /// Returns the free end of the file to the system, if it has more than `slack` bytes.
     pub(super) fn shrink(&self, slack: u64) -> Result<()> {
         let end = self.end();
-        self.file(|file| if file.len()? > end + slack { file.set_len(end) } else { Ok(()) })
+        if self.file(|file| file.len())? > end + slack {
+            self.file(|file| file.set_len(end))?;
+            lock(&self.free).backed.remove(end..u64::MAX);
+        }
+        Ok(())
     }
 }
 
@@ -314,26 +377,39 @@ impl Free {
         (start.max(from), end)
     }
 
-    /// The offset and length of the first free pages from an offset on that have at least `min` bytes,
+    /// The ranges of free pages that begin at an offset or later. The last one has no end.
+    fn ranges_from(&self, from: u64) -> impl Iterator<Item = Range<u64>> {
+        self.holes
+            .range(from..)
+            .map(|(at, len)| *at..at + len)
+            .chain(iter::once(self.end..u64::MAX))
+    }
+
+    /// The offset and length of the first such pages from an offset on that have at least `min` bytes,
     /// and that were never damaged.
-    fn first_good(&self, from: u64, min: u64) -> (u64, u64) {
-        let holes = self.holes.range(from..).filter(|(_, len)| **len >= min);
-        for (mut start, end) in holes.map(|(at, len)| (*at, at + len)).chain([(self.end, u64::MAX)])
-        {
-            for &stop in self.bad.range(start..end).chain([&end]) {
-                if stop - start >= min {
-                    return (start, stop - start);
-                }
-                start = stop + PAGE;
+    fn first_good(&self, pages: Pages, from: u64, min: u64) -> Option<(u64, u64)> {
+        let mut ranges = self.ranges_from(from).filter(|free| free.end - free.start >= min);
+        ranges.find_map(|free| match pages {
+            Pages::Any => self.first_good_in(free, min),
+            Pages::Backed => self.backed.overlapping(&free).find_map(|backed| {
+                self.first_good_in(backed.start.max(free.start)..backed.end.min(free.end), min)
+            }),
+        })
+    }
+
+    fn first_good_in(&self, Range { mut start, end }: Range<u64>, min: u64) -> Option<(u64, u64)> {
+        for &stop in self.bad.range(start..end).chain([&end]) {
+            if stop - start >= min {
+                return Some((start, stop - start));
             }
+            start = stop + PAGE;
         }
-        unreachable!("the file can grow")
+        None
     }
 
     /// Marks pages as used; `false` if they are not free.
     fn take(&mut self, piece: Piece) -> bool {
-        let start = piece.offset;
-        let end = piece.offset + piece.len.next_multiple_of(PAGE);
+        let Range { start, end } = piece.pages();
         // Find the free range around the piece. Its remainders on both sides become holes.
         let (from, to) = match self.holes.range(..=start).next_back() {
             _ if start >= self.end => (core::mem::replace(&mut self.end, end), end),
@@ -348,8 +424,7 @@ impl Free {
     }
 
     fn free_piece(&mut self, piece: Piece) {
-        let mut start = piece.offset;
-        let mut end = piece.offset + piece.len.next_multiple_of(PAGE);
+        let Range { mut start, mut end } = piece.pages();
         self.taken.remove(&start);
         self.awaited.remove(&start);
         if let Some((&before, &len)) = self.holes.range(..start).next_back()

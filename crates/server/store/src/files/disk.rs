@@ -199,9 +199,9 @@ impl File for DiskFile {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    fn reserve(&mut self, offset: u64, len: u64) {
-        // A write fails by itself if it has no space.
-        let _ = blocks::reserve(&self.0, offset, len);
+    fn reserve(&mut self, offset: u64, len: u64) -> bool {
+        let reserved = blocks::reserve(&self.0, offset, len);
+        !reserved.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
     }
 
     fn release(&mut self, offset: u64, len: u64) -> bool {

@@ -101,8 +101,11 @@ pub trait File: fmt::Debug + Send + Sync {
     fn free_bytes(&self) -> io::Result<u64>;
 
     /// Takes the blocks of a range from the file system, so that writing it needs no free space. The
-    /// length and content stay as they are. It does nothing if the file system cannot do that.
-    fn reserve(&mut self, _offset: u64, _len: u64) {}
+    /// length and content stay as they are. `false` if the disk is full. A file system that reserves
+    /// nothing answers `true`.
+    fn reserve(&mut self, _offset: u64, _len: u64) -> bool {
+        true
+    }
 
     /// Returns the blocks of a range to the file system, so that it reads as zeroes. `false` if the
     /// file system cannot do that.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    tests::{key, persist},
+    tests::{Model, all, key, persist},
     *,
 };
 use crate::{engine::space::PAGE, files::MemoryFiles};
@@ -70,8 +70,8 @@ impl File for SparseFile {
         Ok(if lock(&self.disk).is_full() { 0 } else { 1 << 40 })
     }
 
-    fn reserve(&mut self, offset: u64, len: u64) {
-        let _full = lock(&self.disk).allocate(offset, len);
+    fn reserve(&mut self, offset: u64, len: u64) -> bool {
+        lock(&self.disk).allocate(offset, len).is_ok()
     }
 
     fn release(&mut self, offset: u64, len: u64) -> bool {
@@ -87,23 +87,58 @@ impl File for SparseFile {
     }
 }
 
+fn open(files: &MemoryFiles, disk: &Arc<Mutex<Disk>>) -> Engine {
+    let content = files.open("rows").or_else(|_| files.create("rows", DATA_START)).unwrap();
+    let writer = Box::new(SparseFile { content, disk: Arc::clone(disk) });
+    let options = EngineOptions { segment: 32 << 10, ..EngineOptions::default() };
+    Engine::with_handles("rows".into(), [files.open("rows").unwrap(), writer], options).unwrap()
+}
+
+/// An engine whose file begins with released pages, as after a deletion. Table 9 comes behind them.
+fn open_with_released_pages(files: &MemoryFiles, disk: &Arc<Mutex<Disk>>) -> Engine {
+    let engine = open(files, disk);
+    for table in [8, 9] {
+        persist(&engine, (0..1_500).map(|number| (key(table, number), Some(2_000))));
+    }
+    persist(&engine, (0..1_500).map(|number| (key(8, number), None)));
+    engine.persist_and_merge(Merges::All).unwrap();
+    engine.reusable_bytes().unwrap();
+    engine
+}
+
+/// Replaces each tenth row of table 9, and merges the table.
+fn rewrite(engine: &Engine, byte: u8) -> Result<()> {
+    let rows = (0..1_500).step_by(10).map(|at| (key(9, at), Some(vec![byte; 2_000].into())));
+    engine.commit(Batch { rows: rows.collect() })?;
+    engine.persist_and_merge(Merges::All)
+}
+
+#[test]
+fn the_reserve_outlasts_merges_and_restarts_while_another_program_takes_each_released_page() {
+    let (files, disk) = (MemoryFiles::new(), Arc::default());
+    let mut engine = open_with_released_pages(&files, &disk);
+    lock(&disk).writes_until_full = Some(0);
+    for round in 2..22 {
+        if round % 4 == 0 {
+            // A new engine does not know which free pages are backed.
+            drop(engine);
+            engine = open(&files, &disk);
+        }
+        assert_eq!(rewrite(&engine, round), Ok(()), "round {round}");
+        assert_eq!(engine.view().tables[&9].runs.len(), 1, "round {round}");
+    }
+    let value = |at| vec![if at % 10 == 0 { 21 } else { 1 }; 2_000].into();
+    let expected = Model::from_iter((0..1_500).map(|at| (key(9, at), value(at))));
+    assert!(all(&open(&files, &disk)) == expected, "the rows are those of the last round");
+}
+
 #[test]
 fn a_merge_continues_when_another_program_fills_the_disk_during_it() {
     for writes in (1..).step_by(3) {
-        let (files, disk) = (MemoryFiles::new(), Arc::<Mutex<Disk>>::default());
-        let content = files.create("rows", DATA_START).unwrap();
-        let writer = Box::new(SparseFile { content, disk: Arc::clone(&disk) });
-        let options = EngineOptions { segment: 32 << 10, ..EngineOptions::default() };
-        let engine =
-            Engine::with_handles("rows".into(), [files.open("rows").unwrap(), writer], options);
-        let engine = engine.unwrap();
-        persist(&engine, (0..1_500).map(|number| (key(9, number), Some(2_000))));
-
-        let rows = (0..1_500).step_by(10).map(|at| (key(9, at), Some(vec![2; 2_000].into())));
-        engine.commit(Batch { rows: rows.collect() }).unwrap();
+        let (files, disk) = (MemoryFiles::new(), Arc::default());
+        let engine = open_with_released_pages(&files, &disk);
         lock(&disk).writes_until_full = Some(writes);
-        let merged = engine.persist_and_merge(Merges::All);
-        assert_eq!(merged, Ok(()), "the disk is full from write {writes} on");
+        assert_eq!(rewrite(&engine, 2), Ok(()), "the disk is full from write {writes} on");
         if !lock(&disk).is_full() {
             assert!(writes > 90, "the merge has written all segments");
             assert_eq!(engine.view().tables[&9].runs.len(), 1);

@@ -161,7 +161,7 @@ impl Engine {
         let context = &self.context;
         let segment = self.context.options.segment as u64;
         let max_bytes = MERGE_SEGMENTS_MAX * segment;
-        let step = CHECKPOINT_SEGMENTS * segment;
+        let mut step = 0;
         let mut unsaved = 0;
         let mut changed = false;
         for (id, credit) in credits {
@@ -179,17 +179,16 @@ impl Engine {
                 let mut left =
                     if thorough { max_bytes } else { credit.clamp(min_bytes, max_bytes) };
                 while left > 0 && tables[&id].is_due(context, upper, thorough) {
-                    if unsaved >= step || (unsaved > 0 && self.space_for_merges(tables)? < segment)
+                    if unsaved > 0 && (unsaved >= step || self.space_for_merges(tables)? < segment)
                     {
                         self.save(manifest, tables, thorough)?;
                         unsaved = 0;
                     }
                     if unsaved == 0 {
-                        // Another program may take the free space during the step.
-                        context.space.reserve(step + STEP_MARGIN_SEGMENTS * segment, thorough)?;
+                        step = self.reserve_step(thorough)?;
                     }
                     let space = self.space_for_merges(tables)?;
-                    if space < segment {
+                    if space.min(step) < segment {
                         break;
                     }
                     let budget = left.min(step - unsaved).min(space);
@@ -204,6 +203,16 @@ impl Engine {
             }
         }
         Ok(changed)
+    }
+
+    /// Reserves the space for a step of a merge, because another program may take all that is free during
+    /// it. Returns how many bytes the step may merge.
+    fn reserve_step(&self, releases: bool) -> Result<u64> {
+        let segment = self.context.options.segment as u64;
+        let margin = STEP_MARGIN_SEGMENTS * segment;
+        let reserved =
+            self.context.space.reserve(CHECKPOINT_SEGMENTS * segment + margin, releases)?;
+        Ok(reserved - margin.min(reserved / 2))
     }
 
     /// Keeps the space for one step of a merge allocated, so that deletions still work after another
