@@ -271,13 +271,27 @@ impl Space {
             while left > 0 && start < end {
                 let (len, is_backed) = self.back_first(start..end.min(start + left));
                 start += len;
-                left -= if is_backed { len } else { 0 };
+                // A segment cannot use a few backed pages between others.
+                if is_backed && len >= self.piece_min.min(left) {
+                    left -= len;
+                }
             }
             if releases && start < end {
                 self.release(start, end - start);
             }
         }
         Ok(bytes.saturating_sub(left))
+    }
+
+    /// Finds the reserve of `bytes` that the file had before it was opened. A full XFS refuses to reserve
+    /// even backed pages. The lowest free ones are then taken for backed, as many as half of the reserve.
+    pub(super) fn find_reserve(self: &Arc<Self>, bytes: u64) -> Result<()> {
+        let half = self.reusable()?.min(bytes) / 2;
+        if self.reserve(bytes, false)? < half {
+            let lowest = self.allocate(Pages::Any, half).expect("the file can grow");
+            lock(&self.free).backed.extend(lowest.pieces.iter().map(|piece| piece.pages()));
+        }
+        Ok(())
     }
 
     /// Tries to back a range. Returns whether all of it is backed now.

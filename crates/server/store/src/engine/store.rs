@@ -162,7 +162,7 @@ impl Engine {
             available,
         };
         engine.publish(tables);
-        engine.reserve_space(false)?;
+        engine.find_reserve()?;
         Ok(engine)
     }
 

@@ -200,8 +200,11 @@ impl File for DiskFile {
     }
 
     fn reserve(&mut self, offset: u64, len: u64) -> bool {
-        let reserved = blocks::reserve(&self.0, offset, len);
-        !reserved.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
+        use io::ErrorKind::{Interrupted, QuotaExceeded, StorageFull};
+
+        // File systems that reserve nothing say so with various errors.
+        let failure = blocks::reserve(&self.0, offset, len).err().map(|error| error.kind());
+        !matches!(failure, Some(StorageFull | QuotaExceeded | Interrupted))
     }
 
     fn release(&mut self, offset: u64, len: u64) -> bool {

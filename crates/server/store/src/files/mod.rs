@@ -101,8 +101,8 @@ pub trait File: fmt::Debug + Send + Sync {
     fn free_bytes(&self) -> io::Result<u64>;
 
     /// Takes the blocks of a range from the file system, so that writing it needs no free space. The
-    /// length and content stay as they are. `false` if the disk is full. A file system that reserves
-    /// nothing answers `true`.
+    /// length and content stay as they are. `false` if it has not got them now, as on a full disk. A
+    /// file system that never reserves answers `true`.
     fn reserve(&mut self, _offset: u64, _len: u64) -> bool {
         true
     }

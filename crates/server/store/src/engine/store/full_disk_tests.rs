@@ -15,6 +15,8 @@ struct Disk {
     allocated: BTreeSet<u64>,
     /// After this many more writes, the other program takes all free pages, and each that is released.
     writes_until_full: Option<u64>,
+    /// While it is full, it refuses to reserve even the pages that the file has, as XFS does.
+    is_xfs: bool,
 }
 
 impl Disk {
@@ -71,13 +73,18 @@ impl File for SparseFile {
     }
 
     fn reserve(&mut self, offset: u64, len: u64) -> bool {
-        lock(&self.disk).allocate(offset, len).is_ok()
+        let mut disk = lock(&self.disk);
+        !(disk.is_xfs && disk.is_full()) && disk.allocate(offset, len).is_ok()
     }
 
     fn release(&mut self, offset: u64, len: u64) -> bool {
         let mut disk = lock(&self.disk);
         for page in pages(offset, len) {
             disk.allocated.remove(&page);
+        }
+        let stored = len.min(self.content.len().unwrap().saturating_sub(offset));
+        if stored > 0 {
+            self.content.write_at(&vec![0; stored as usize], offset).unwrap();
         }
         true
     }
@@ -130,6 +137,17 @@ fn the_reserve_outlasts_merges_and_restarts_while_another_program_takes_each_rel
     let value = |at| vec![if at % 10 == 0 { 21 } else { 1 }; 2_000].into();
     let expected = Model::from_iter((0..1_500).map(|at| (key(9, at), value(at))));
     assert!(all(&open(&files, &disk)) == expected, "the rows are those of the last round");
+}
+
+#[test]
+fn an_engine_that_starts_on_a_full_xfs_still_merges() {
+    let (files, disk) = (MemoryFiles::new(), Arc::default());
+    drop(open_with_released_pages(&files, &disk));
+    lock(&disk).writes_until_full = Some(0);
+    lock(&disk).is_xfs = true;
+    let engine = open(&files, &disk);
+    assert_eq!(rewrite(&engine, 2), Ok(()));
+    assert_eq!(engine.view().tables[&9].runs.len(), 1);
 }
 
 #[test]

@@ -215,6 +215,14 @@ impl Engine {
         Ok(reserved - margin.min(reserved / 2))
     }
 
+    /// The first [`Self::reserve_space`], after the file is opened.
+    pub(super) fn find_reserve(&self) -> Result<()> {
+        self.context
+            .space
+            .find_reserve(CHECKPOINT_SEGMENTS * self.context.options.segment as u64)?;
+        self.reserve_space(false)
+    }
+
     /// Keeps the space for one step of a merge allocated, so that deletions still work after another
     /// program has filled the disk. Returns the other free pages to the file system if `releases` is
     /// set, or if there are more than merges and new rows will soon use.
