@@ -65,7 +65,7 @@ def python(cluster: Cluster, tmp_path: Path) -> Iterator[Python]:
     variables |= {"QUORATE_PROGRAM": cluster._program}
     with contextlib.ExitStack() as stack:
 
-        def start(*arguments: str) -> "subprocess.Popen[str]":
+        def start(*arguments: str) -> subprocess.Popen[str]:
             command, pipe = [sys.executable, "-u", *arguments], subprocess.PIPE
             process = subprocess.Popen(command, env=variables, cwd=tmp_path, text=True, stdin=pipe, stdout=pipe)
             stack.enter_context(process)
@@ -75,7 +75,7 @@ def python(cluster: Cluster, tmp_path: Path) -> Iterator[Python]:
         yield start
 
 
-def line(process: "subprocess.Popen[str]") -> str:
+def line(process: subprocess.Popen[str]) -> str:
     assert process.stdout
     return str(process.stdout.readline()).strip()
 

@@ -48,7 +48,7 @@ class Database:
         with self.connect(autocommit=True) as connection:
             return rows(connection, statement)
 
-    def create(self, name: str) -> "Database":
+    def create(self, name: str) -> Database:
         self.run(f"CREATE DATABASE {name}")
         created = Database(self.kind, self.folder, name)
         created.run("CREATE TABLE items (id varchar(100) PRIMARY KEY)")

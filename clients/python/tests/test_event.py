@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -15,7 +15,7 @@ from quorate import Delivery, Event, Filter, pb
 from quorate._core import Core
 from quorate.testing import Cluster, eventually
 
-NOON = datetime(2026, 1, 31, 12, 0, 0, 500_000, timezone.utc)
+NOON = datetime(2026, 1, 31, 12, 0, 0, 500_000, UTC)
 
 
 def fill(client: quorate.Client, name: str, count: int, **settings: Any) -> None:

@@ -8,12 +8,12 @@ import re
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
+from typing import assert_type
 
 import databases
 import pytest
 from conftest import Python
 from databases import Database
-from typing_extensions import assert_type
 
 import quorate
 from quorate.testing import Cluster

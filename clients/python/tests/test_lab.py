@@ -15,10 +15,10 @@ def blocks(page: str) -> list[str]:
     return re.findall(r"```py(?:thon)?\n(.*?)```", (ROOT / "docs" / page).read_text(), re.S)
 
 
-def judge(folder: Path, flags: list[str], *programs: Path) -> list["subprocess.CompletedProcess[str]"]:
+def judge(folder: Path, flags: list[str], *programs: Path) -> list[subprocess.CompletedProcess[str]]:
     """Tests the programs at the same time, because a test mostly waits."""
 
-    def run(program: Path) -> "subprocess.CompletedProcess[str]":
+    def run(program: Path) -> subprocess.CompletedProcess[str]:
         command = [QUORATE, "lab", "test", *flags, "--start-timeout=60s", "--", sys.executable, str(program)]
         return subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, text=True, timeout=170, check=False)
 

@@ -31,7 +31,7 @@ def test_one_order_of_the_guide_is_completed_and_one_is_compensated(
         "QUORATE_TIMEOUT": "20s",
     }
 
-    def shell(command: str) -> "subprocess.Popen[str]":
+    def shell(command: str) -> subprocess.Popen[str]:
         pipe, merged = subprocess.PIPE, subprocess.STDOUT
         return subprocess.Popen(command, shell=True, cwd=tmp_path, env=variables, text=True, stdout=pipe, stderr=merged)
 

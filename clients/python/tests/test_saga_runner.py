@@ -72,7 +72,7 @@ def command(cluster: Cluster) -> Iterator[Command]:
     variables = {"QUORATE_ENDPOINTS": ",".join(cluster.endpoints), "QUORATE_TIMEOUT": "20s"}
     with contextlib.ExitStack() as stack:
 
-        def start(sagas: Sagas, *words: str) -> "subprocess.Popen[str]":
+        def start(sagas: Sagas, *words: str) -> subprocess.Popen[str]:
             whole = [cluster._program, "saga", "--queue", sagas.queue, *words]
             process = stack.enter_context(subprocess.Popen(whole, env=variables, text=True, stdout=subprocess.PIPE))
             stack.callback(process.kill)

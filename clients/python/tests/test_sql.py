@@ -2,7 +2,7 @@
 
 import asyncio
 import uuid
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 import pandas
@@ -12,7 +12,7 @@ import quorate
 from quorate import Event, dbapi
 from quorate.testing import Cluster
 
-NOON = datetime(2026, 1, 31, 12, 0, 0, 500_000, tzinfo=timezone.utc)
+NOON = datetime(2026, 1, 31, 12, 0, 0, 500_000, tzinfo=UTC)
 HOSTILE = "x' OR '1' = '1"
 
 

@@ -11,7 +11,7 @@ import math
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal, ParamSpec, TypeVar
+from typing import Any, Literal
 
 from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
@@ -26,10 +26,6 @@ from ._status import Code, backoff, is_fault, is_transient, settles_earlier_atte
 from ._values import RequestIds, duration, now, seconds
 from .errors import ClientClosed, Compacted, OutcomeUnknown, QuorateError, Unavailable, ViewBehind
 from .generated import options_pb2
-
-P = ParamSpec("P")
-R = TypeVar("R", bound=Message)
-T = TypeVar("T")
 
 # A read changes nothing. A write takes effect at most once, even if it is sent several times.
 Effect = Literal["read", "write", "once"]
@@ -76,7 +72,7 @@ def _is_urgent(descriptor: Any) -> bool:
     return is_extension or getattr(options, "class") in (options_pb2.Method.LOCKS, options_pb2.Method.SESSIONS)
 
 
-def scoped(generate: Callable[P, AsyncGenerator[T]]) -> Callable[P, aclosing[AsyncGenerator[T]]]:
+def scoped[**P, T](generate: Callable[P, AsyncGenerator[T]]) -> Callable[P, aclosing[AsyncGenerator[T]]]:
     """Makes a generator usable only in an `async with` block, so that no stream stays open after its reader."""
     return lambda *args, **kwargs: aclosing(generate(*args, **kwargs))
 
@@ -95,12 +91,12 @@ class Core:
     history: History = field(default_factory=History)
 
     @staticmethod
-    def of(settings: Settings) -> "Core":
+    def of(settings: Settings) -> Core:
         nodes = Nodes(settings)
         runner = Runner(nodes.close)
         return Core(runner, nodes, Renewals(runner, nodes), settings.timeout, settings.reconnect_timeout)
 
-    async def call(self, request: Message, response: type[R]) -> R:
+    async def call[R: Message](self, request: Message, response: type[R]) -> R:
         """Sends a request until it is answered. A change without an id gets one, in `request` itself.
 
         In a caller's thread it blocks, and never suspends.
@@ -141,7 +137,7 @@ class Core:
             self.ids.correct(int(time))
         return error.reason in ("GRANT_ENDED", "REQUEST_FORGOTTEN")
 
-    async def pages(self, request: Any, response: type[R], items: Callable[[R], T]) -> AsyncGenerator[T]:
+    async def pages[R: Message, T](self, request: Any, response: type[R], items: Callable[[R], T]) -> AsyncGenerator[T]:
         """Yields the `items` of each page of a listing with a `page_token`."""
         while True:
             page: Any = await self.call(request, response)
@@ -151,7 +147,7 @@ class Core:
             request.page_token = page.next_page_token
 
     @scoped
-    async def stream(
+    async def stream[R: Message](
         self,
         request: Message,
         response: type[R],

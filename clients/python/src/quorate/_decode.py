@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import json
 import re
+import tomllib
 import types
 import typing
 import uuid
@@ -13,7 +14,6 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from ._settings import parse_toml
 from ._values import parse_seconds
 
 _FROM_TEXT: dict[object, Callable[[str], object]] = {
@@ -34,7 +34,7 @@ def parse(content: str, format: str) -> Any:
         except ImportError:
             raise ValueError("a document in YAML needs the package ruamel.yaml") from None
         return YAML(typ="safe", pure=True).load(content)
-    return json.loads(content) if format == "json" else parse_toml(content) if format == "toml" else content
+    return json.loads(content) if format == "json" else tomllib.loads(content) if format == "toml" else content
 
 
 def convert(value: Any, kind: Any, path: str = "", *, is_event: bool = False) -> Any:

@@ -10,11 +10,11 @@ import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Self, overload
 
 from google.protobuf.message import Message
 
-from ._core import Core, R
+from ._core import Core
 from ._runner import Work, is_on_loop
 from ._values import Seconds, seconds
 from .errors import ClientClosed
@@ -28,16 +28,13 @@ class Async:
     """The flavor of the handles of `quorate.aio.Client`, as in `Lock[Async]`."""
 
 
-F = TypeVar("F", bound=Blocking | Async)
-H = TypeVar("H", bound="Scope[Any]")
-P = ParamSpec("P")
-T = TypeVar("T")
+type Flavor = Blocking | Async
 
 
-class Handle(Generic[F]):
+class Handle[F: Flavor]:
     """An object that belongs to a client."""
 
-    def __init__(self, parent: "Handle[F]") -> None:
+    def __init__(self, parent: Handle[F]) -> None:
         self._core: Core = parent._core
         self._is_async: bool = parent._is_async
 
@@ -47,7 +44,7 @@ class Handle(Generic[F]):
             raise TypeError(f"use {use} for this {type(self).__name__}")
 
 
-def run_now(work: Work[T]) -> T:
+def run_now[T](work: Work[T]) -> T:
     try:
         work.send(None)
     except StopIteration as stop:
@@ -56,21 +53,21 @@ def run_now(work: Work[T]) -> T:
     raise AssertionError("a blocking driver never suspends")
 
 
-class Caller(Handle[F]):
+class Caller[F: Flavor](Handle[F]):
     """A handle with coroutines that run in the caller's thread or task."""
 
     def _run(self, work: Work[Any]) -> Any:
         return work if self._is_async else run_now(work)
 
-    async def _wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+    async def _wait[T](self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         runner = self._core.runner
         return await runner.wait(start, closes=closes) if self._is_async else runner.block(start, closes=closes)
 
-    async def _call(self, request: Message, response: type[R]) -> R:
+    async def _call[R: Message](self, request: Message, response: type[R]) -> R:
         return await self._wait(lambda: self._core.call(request, response))
 
 
-class operation(Generic[P, T]):
+class operation[**P, T]:
     """A method whose body runs on the background thread."""
 
     _IS_DIRECT = False
@@ -100,13 +97,13 @@ class operation(Generic[P, T]):
         return MethodType(self._awaited if handle._is_async else self._blocking, handle)
 
 
-class direct(operation[P, T]):
+class direct[**P, T](operation[P, T]):
     """An operation that awaits only `Core.call`. The blocking client runs it in the caller's thread."""
 
     _IS_DIRECT = True
 
 
-class Scope(Handle[F]):
+class Scope[F: Flavor](Handle[F]):
     """A handle that is open during a `with` block. It is used once.
 
     If opening is interrupted at any point, even after it has succeeded, the handle is closed again.
@@ -134,7 +131,7 @@ class Scope(Handle[F]):
         runner = self._core.runner
         runner.soon(lambda: runner.finish(self._close()))
 
-    def __enter__(self: H) -> H:
+    def __enter__(self) -> Self:
         self._begin(is_async=False)
         try:
             self._core.runner.block(self._open)
@@ -153,7 +150,7 @@ class Scope(Handle[F]):
                 raise
         self._report(error)
 
-    async def __aenter__(self: H) -> H:
+    async def __aenter__(self) -> Self:
         self._begin(is_async=True)
         try:
             await self._core.runner.wait(self._open)
@@ -168,9 +165,9 @@ class Scope(Handle[F]):
         self._report(error)
 
     @overload
-    def start(self: "Scope[Blocking]") -> None: ...
+    def start(self: Scope[Blocking]) -> None: ...
     @overload
-    def start(self: "Scope[Async]") -> Work[None]: ...
+    def start(self: Scope[Async]) -> Work[None]: ...
     def start(self) -> Any:
         """Does what the start of a `with` block does."""
 
@@ -183,15 +180,15 @@ class Scope(Handle[F]):
         return None
 
     @overload
-    def close(self: "Scope[Blocking]") -> None: ...
+    def close(self: Scope[Blocking]) -> None: ...
     @overload
-    def close(self: "Scope[Async]") -> Work[None]: ...
+    def close(self: Scope[Async]) -> Work[None]: ...
     def close(self) -> Any:
         """Does what the end of a `with` block does."""
         return self.__aexit__(None, None, None) if self._is_async else self.__exit__(None, None, None)
 
 
-class _Source(Generic[T]):
+class _Source[T]:
     """Reads one batch ahead of a stream's reader, and only when it is asked to."""
 
     def __init__(self, core: Core, batches: AsyncGenerator[Iterable[T]]) -> None:
@@ -227,7 +224,7 @@ class _Source(Generic[T]):
 
         try:
             await asyncio.wait_for(until_ready(), timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise TimeoutError(f"nothing arrived within {timeout} s") from None
 
     async def close(self) -> None:
@@ -241,7 +238,7 @@ class _Source(Generic[T]):
         self._runner.soon(lambda: self._runner.finish(self.close()))
 
 
-class Stream(Scope[F], Generic[F, T]):
+class Stream[F: Flavor, T](Scope[F]):
     """An iterator over results from the cluster, for one reader. It keeps one response in memory.
 
     It ends with `close`, with its `with` block, or when it is dropped. After an error it raises that
@@ -253,7 +250,7 @@ class Stream(Scope[F], Generic[F, T]):
         self._source = _Source(self._core, batches)
         weakref.finalize(self, self._source.close_soon).atexit = False
 
-    async def _opened(self: H) -> H:
+    async def _opened(self) -> Self:
         """Waits for the first response, so that the call fails and not the first iteration."""
         assert isinstance(self, Stream)
         await self._source.pull()
@@ -286,21 +283,21 @@ class Stream(Scope[F], Generic[F, T]):
         return self._take(StopAsyncIteration)
 
     @overload
-    def next(self: "Stream[Blocking, T]", timeout: Seconds) -> T: ...
+    def next(self: Stream[Blocking, T], timeout: Seconds) -> T: ...
     @overload
-    def next(self: "Stream[Async, T]", timeout: Seconds) -> Work[T]: ...
+    def next(self: Stream[Async, T], timeout: Seconds) -> Work[T]: ...
     def next(self, timeout: Seconds) -> Any:
         """The next item. Raises `TimeoutError` if none arrives in time; the stream then continues."""
         limit = max(seconds(timeout), 0.001)
         return self._anext(limit) if self._is_async else self._next(limit)
 
-    def __iter__(self) -> "Stream[F, T]":
+    def __iter__(self) -> Stream[F, T]:
         return self
 
     def __next__(self) -> T:
         return self._next(None)
 
-    def __aiter__(self) -> "Stream[F, T]":
+    def __aiter__(self) -> Stream[F, T]:
         return self
 
     async def __anext__(self) -> T:

@@ -16,17 +16,15 @@ import random
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Self
 
 from . import pb
 from ._core import end_of_wait
-from ._flavor import F, Handle, Scope, operation
+from ._flavor import Flavor, Handle, Scope, operation
 from ._runner import Work, as_error, finished, log, process
 from ._status import DENIALS, is_denied_permanently, is_fault, is_transient
 from ._values import Seconds, duration, now, seconds
 from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
-
-L = TypeVar("L", bound="Lease[Any]")
 
 # The clocks of client and node may differ in speed by a twentieth.
 _CLAIMED_SHARE = 0.95
@@ -39,13 +37,13 @@ async def sleep_until(moment: float) -> None:
         await asyncio.sleep(min(left, 1))
 
 
-class Grant(Scope[F]):
+class Grant[F: Flavor](Scope[F]):
     """Subclasses set `_LABEL`, and implement `_acquire`, `_renewal` and `_release`."""
 
     # Names the grant in messages. It may refer to the fields of the request.
     _LABEL: ClassVar[str]
 
-    def __init__(self, parent: Handle[F], request: Any, session: "Lease[Any] | None" = None) -> None:
+    def __init__(self, parent: Handle[F], request: Any, session: Lease[Any] | None = None) -> None:
         super().__init__(parent)
         # The caller's session, if it is bound to one.
         self._bound_to = session
@@ -104,7 +102,7 @@ class Grant(Scope[F]):
             sent, self._is_in_doubt = now(), True
             try:
                 self._ttl = await self._acquire()
-            except (Refused, Unavailable):
+            except Refused, Unavailable:
                 # A place that a refused call has kept would stay as long as the caller's session.
                 self._is_in_doubt = self._bound_to is not None and getattr(self._request, "keep_place", False)
                 raise
@@ -112,7 +110,7 @@ class Grant(Scope[F]):
             try:
                 sent = await self._granted(sent)
                 break
-            except (FailedPrecondition, NotFound):
+            except FailedPrecondition, NotFound:
                 if is_last:
                     raise
             # The grant has ended before its first use, so queue again for the rest of the wait.
@@ -167,7 +165,7 @@ class Grant(Scope[F]):
             log.warning("release failed for %s, which ends with its session: %s", self._label, error)
 
     @staticmethod
-    async def _repeat(release: Callable[[], Work[None]], session: "Lease[Any]") -> None:
+    async def _repeat(release: Callable[[], Work[None]], session: Lease[Any]) -> None:
         """The caller's session does not expire, so a release is repeated until the cluster answers."""
         while session.held:
             try:
@@ -182,7 +180,7 @@ class Grant(Scope[F]):
         pass
 
 
-class Lease(Grant[F]):
+class Lease[F: Flavor](Grant[F]):
     """A grant that guards work, so that its loss is reported."""
 
     def __init__(
@@ -191,7 +189,7 @@ class Lease(Grant[F]):
         request: Any,
         on_lost: Callable[[], object] | None,
         cancel: bool,
-        session: "Lease[Any] | None" = None,
+        session: Lease[Any] | None = None,
     ) -> None:
         super().__init__(parent, request, session)
         if not self._is_async and inspect.iscoroutinefunction(on_lost):
@@ -336,7 +334,7 @@ class Lease(Grant[F]):
         self._stop_claiming()
         super().__exit__(kind, error, trace)
 
-    async def __aenter__(self: L) -> L:
+    async def __aenter__(self) -> Self:
         await Scope.__aenter__(self)
         if self._cancels:
             self._body = asyncio.current_task()

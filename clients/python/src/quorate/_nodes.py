@@ -90,7 +90,7 @@ async def _next_response(call: Any) -> bytes | None:
 
 
 class Node:
-    def __init__(self, address: str, nodes: "Nodes") -> None:
+    def __init__(self, address: str, nodes: Nodes) -> None:
         self.address = address
         self.is_ready = False
         # Spreads many clients over the nodes, until this one fails.

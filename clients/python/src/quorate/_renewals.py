@@ -127,7 +127,7 @@ class Renewals:
             outgoing.put(None)
             self._outgoing = None
 
-    async def _read(self, node: Node, outgoing: "queue.SimpleQueue[bytes | None]") -> None:
+    async def _read(self, node: Node, outgoing: queue.SimpleQueue[bytes | None]) -> None:
         async with aclosing(node.stream(_PATH, iter(outgoing.get, None))) as responses:
             async for encoded, _ in responses:
                 if encoded is None:

@@ -19,12 +19,11 @@ import threading
 import traceback
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from .errors import ClientClosed, QuorateError
 
-T = TypeVar("T")
-Work = Coroutine[Any, Any, T]
+type Work[T] = Coroutine[Any, Any, T]
 
 log = logging.getLogger("quorate")
 
@@ -102,7 +101,7 @@ def as_error(error: Exception) -> QuorateError:
     return wrapped
 
 
-def finished(result: T) -> T:
+def finished[T](result: T) -> T:
     """The result of a callback. Raises `TypeError` if its body has not run."""
     if inspect.iscoroutine(result):
         result.close()
@@ -112,7 +111,7 @@ def finished(result: T) -> T:
     return result
 
 
-def _block(loop: asyncio.AbstractEventLoop, start: Callable[[], Work[T]]) -> T:
+def _block[T](loop: asyncio.AbstractEventLoop, start: Callable[[], Work[T]]) -> T:
     done: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
     tasks: list[asyncio.Task[T]] = []
 
@@ -129,7 +128,7 @@ def _block(loop: asyncio.AbstractEventLoop, start: Callable[[], Work[T]]) -> T:
     return task.result()
 
 
-def spawn(work: Work[T]) -> asyncio.Task[T]:
+def spawn[T](work: Work[T]) -> asyncio.Task[T]:
     """Starts a task that continues even if no caller waits for it."""
     task = asyncio.create_task(work)
     process.tasks.add(task)
@@ -138,7 +137,7 @@ def spawn(work: Work[T]) -> asyncio.Task[T]:
     return task
 
 
-def resolver(future: asyncio.Future[T]) -> Callable[[Callable[[], T]], None]:
+def resolver[T](future: asyncio.Future[T]) -> Callable[[Callable[[], T]], None]:
     """A function with which another thread completes the future with the result of a computation."""
 
     def complete(setter: Callable[[Any], None], value: object) -> None:
@@ -154,7 +153,7 @@ def resolver(future: asyncio.Future[T]) -> Callable[[Callable[[], T]], None]:
     return resolve
 
 
-async def in_thread(compute: Callable[[], T]) -> T:
+async def in_thread[T](compute: Callable[[], T]) -> T:
     """Runs blocking code. `asyncio.to_thread` would fail once the main thread has returned."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     threading.Thread(target=resolver(future), args=(compute,), name="quorate-work", daemon=True).start()
@@ -191,7 +190,7 @@ class Runner:
             self._loop = process.loop
             return process.loop
 
-    async def _run(self, start: Callable[[], Work[T]], closes: bool) -> T:
+    async def _run[T](self, start: Callable[[], Work[T]], closes: bool) -> T:
         if closes:
             return await asyncio.shield(self.finish(start()))
         if self.is_closed:
@@ -206,18 +205,18 @@ class Runner:
                 raise ClientClosed("the client was closed") from None
             raise
 
-    def block(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+    def block[T](self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's thread. Ctrl-C cancels the work, unless it `closes` something."""
         if is_on_loop():
             raise RuntimeError("a finalizer on the client's own thread cannot wait for a call")
         return _block(self._started(), lambda: self._run(start, closes))
 
-    async def wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+    async def wait[T](self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's event loop. Cancelling cancels the work, unless it `closes` something."""
         loop = self._started()
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run_in_turn(start, closes), loop))
 
-    async def _run_in_turn(self, start: Callable[[], Work[T]], closes: bool) -> T:
+    async def _run_in_turn[T](self, start: Callable[[], Work[T]], closes: bool) -> T:
         """Each round of the loop starts only a few calls of a burst, so that renewals get their turn."""
         if not closes:
             async with process.starts:
@@ -229,16 +228,16 @@ class Runner:
         if self._loop is not None and self._loop is process.loop:
             self._loop.call_soon_threadsafe(action)
 
-    def background(self, work: Work[T]) -> asyncio.Task[T]:
+    def background[T](self, work: Work[T]) -> asyncio.Task[T]:
         """Starts a task that is cancelled when the client is closed."""
         return self._adopt(spawn(work), self._tasks)
 
-    def finish(self, work: Work[T]) -> asyncio.Task[T]:
+    def finish[T](self, work: Work[T]) -> asyncio.Task[T]:
         """Starts a task for which closing the client waits."""
         return self._adopt(spawn(work), self._finishing)
 
     @staticmethod
-    def _adopt(task: asyncio.Task[T], tasks: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
+    def _adopt[T](task: asyncio.Task[T], tasks: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
         tasks.add(task)
         task.add_done_callback(tasks.discard)
         return task

@@ -5,7 +5,7 @@ import ipaddress
 import math
 import os
 import re
-import sys
+import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,13 +15,7 @@ import grpc
 
 from ._values import now, seconds
 
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
-
 File = str | os.PathLike[str]
-parse_toml = tomllib.loads
 
 _UP = Path("quorate-data")
 _ENDPOINTS_DEFAULT = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
@@ -41,7 +35,7 @@ class Token:
         self._refused_at = math.inf
 
     @staticmethod
-    def of_file(file: File) -> "Token":
+    def of_file(file: File) -> Token:
         path = Path(file).absolute()
 
         def read() -> str:
@@ -110,7 +104,7 @@ def resolve(given: Mapping[str, Any], use_environment: bool) -> Settings:
     variables: Mapping[str, str] = os.environ if use_environment else {}
     config = variables.get("QUORATE_CONFIG")
     try:
-        file = parse_toml(Path(config).read_text("utf-8")).get("client", {}) if config else {}
+        file = tomllib.loads(Path(config).read_text("utf-8")).get("client", {}) if config else {}
     except tomllib.TOMLDecodeError as error:
         raise ValueError(f"{config}: {error}") from None
     if unknown := file.keys() - (given.keys() - {"token"}) - {"output"}:

@@ -8,13 +8,11 @@ import sys
 import time
 import uuid
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
-T = TypeVar("T")
 Seconds = float | timedelta | str
 Data = str | bytes
 
@@ -85,7 +83,7 @@ def timestamp(moment: datetime | None) -> Timestamp | None:
     return result
 
 
-def from_message(kind: type[T], message: Message, **converted: object) -> T:
+def from_message[T](kind: type[T], message: Message, **converted: object) -> T:
     """A dataclass whose fields are those of the message with the same names, except for the `converted` ones."""
     names = vars(kind)["__dataclass_fields__"].keys() - converted.keys()
     return kind(**{name: getattr(message, name) for name in names}, **converted)

@@ -5,7 +5,7 @@ import copy
 import dataclasses
 import math
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from typing import Any, ClassVar, TypeVar, overload
+from typing import Any, ClassVar, Self, overload
 
 import grpc
 from google.protobuf import message_factory
@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from . import pb
 from ._core import Core, method_of
-from ._flavor import Async, Blocking, F, Handle, Stream, T, direct, operation
+from ._flavor import Async, Blocking, Flavor, Handle, Stream, direct, operation
 from ._history import History
 from ._nodes import open_channel
 from ._runner import Work
@@ -31,10 +31,8 @@ from .shard import Shards
 from .sql import Params, Result, Script, ViewRows, execution, lookup
 from .transaction import Coordinator, Observer, Transaction, Transactions
 
-C = TypeVar("C", bound="BaseClient[Any]")
 
-
-class BaseClient(Handle[F]):
+class BaseClient[F: Flavor](Handle[F]):
     """A client of one cluster. Threads, tasks and event loops can share it. It connects at the first call.
 
     An argument that is None comes from the same variable, settings file or `./quorate-data` as for the
@@ -250,7 +248,7 @@ class BaseClient(Handle[F]):
         )
         return Registration(self, request, session)
 
-    def config(
+    def config[T](
         self,
         name: str,
         into: type[T],
@@ -335,7 +333,7 @@ class BaseClient(Handle[F]):
         node = await self._core.nodes.pick_within(self._core.timeout, to_leader=True)
         return open_channel(self._core.nodes.settings, node.address), node.metadata()
 
-    def with_timeout(self: C, timeout: Seconds) -> C:
+    def with_timeout(self, timeout: Seconds) -> Self:
         """The same client with another limit for its calls, in seconds. Closing one closes both."""
         if not 0 < seconds(timeout) < math.inf:
             raise ValueError("timeout must be positive, and at most 100 years")
@@ -343,7 +341,7 @@ class BaseClient(Handle[F]):
         view._core = dataclasses.replace(self._core, timeout=seconds(timeout))
         return view
 
-    def with_cluster_id(self: C, cluster_id: str) -> C:
+    def with_cluster_id(self, cluster_id: str) -> Self:
         """The same client for versions and positions that come from this cluster, such as stored ones.
 
         If it was restored since, a call with a number that the restore has lost raises `WrongIdentity`.
@@ -361,21 +359,21 @@ class BaseClient(Handle[F]):
         self._core.history.accept()
 
     @overload
-    def close(self: "BaseClient[Blocking]") -> None: ...
+    def close(self: BaseClient[Blocking]) -> None: ...
     @overload
-    def close(self: "BaseClient[Async]") -> Work[None]: ...
+    def close(self: BaseClient[Async]) -> Work[None]: ...
     def close(self) -> Any:
         """Releases locks and registrations, ends streams and calls with `ClientClosed`, and disconnects."""
         return self.__aexit__() if self._is_async else self.__exit__()
 
-    def __enter__(self: C) -> C:
+    def __enter__(self) -> Self:
         self._expect(is_async=False)
         return self
 
     def __exit__(self, *_: object) -> None:
         self._core.runner.close_and_wait()
 
-    async def __aenter__(self: C) -> C:
+    async def __aenter__(self) -> Self:
         self._expect(is_async=True)
         return self
 

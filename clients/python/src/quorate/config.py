@@ -12,12 +12,12 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, Literal
+from typing import Any, Literal
 
 from . import pb
 from ._core import Core
 from ._decode import convert, parse
-from ._flavor import F, Handle, Scope, Stream, T, direct, operation
+from ._flavor import Flavor, Handle, Scope, Stream, direct, operation
 from ._runner import as_error, as_exception, finished, in_thread, log
 from ._settings import File
 from ._status import Code, is_transient
@@ -67,7 +67,7 @@ async def _versions(core: Core, name: str) -> AsyncGenerator[list[Document | Non
             yield changes
 
 
-class Configs(Handle[F]):
+class Configs[F: Flavor](Handle[F]):
     """`client.configs`: the documents themselves. `Client.config` follows one as a typed value."""
 
     @direct
@@ -134,7 +134,7 @@ class Configs(Handle[F]):
         return await Stream(self, _versions(self._core, name))._opened()
 
 
-class Config(Scope[F], Generic[F, T]):
+class Config[F: Flavor, T](Scope[F]):
     """A value that follows a document. See `Client.config`.
 
     `uses_local_copy` is true until the cluster has delivered a valid version.
@@ -240,7 +240,7 @@ class Config(Scope[F], Generic[F, T]):
             async with aclosing(_versions(self._core, self.name)) as versions:
                 try:
                     [document] = await asyncio.wait_for(anext(versions), self._core.timeout * 1.1)
-                except asyncio.TimeoutError:
+                except TimeoutError:
                     message = f"no node has delivered document {self.name!r} within {self._core.timeout:g} s"
                     raise Unavailable(message, code=Code.DEADLINE_EXCEEDED) from None
             await self._accept(document)

@@ -9,7 +9,7 @@ import itertools
 import re
 import warnings
 from collections.abc import Iterable, Iterator
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from typing import Any
 
 from . import errors
@@ -108,12 +108,12 @@ Time = time
 
 def Timestamp(year: int, month: int, day: int, hour: int = 0, minute: int = 0, second: int = 0) -> datetime:
     """A time in UTC."""
-    return datetime(year, month, day, hour, minute, second, tzinfo=timezone.utc)
+    return datetime(year, month, day, hour, minute, second, tzinfo=UTC)
 
 
 def TimestampFromTicks(ticks: float) -> datetime:
     """The time at so many seconds after 1970, in UTC."""
-    return datetime.fromtimestamp(ticks, timezone.utc)
+    return datetime.fromtimestamp(ticks, UTC)
 
 
 def DateFromTicks(ticks: float) -> date:
@@ -126,7 +126,7 @@ def TimeFromTicks(ticks: float) -> time:
     return TimestampFromTicks(ticks).time()
 
 
-def connect(endpoints: Any = None, **settings: Any) -> "Connection":
+def connect(endpoints: Any = None, **settings: Any) -> Connection:
     """Takes the arguments of `quorate.Client`, or a client, which then stays open after the connection."""
     if not isinstance(endpoints, Client):
         return Connection(Client(endpoints, **settings), owns_client=True)
@@ -148,7 +148,7 @@ class Connection:
         self._script = client.sql_script()
         self._is_closed = False
 
-    def cursor(self) -> "Cursor":
+    def cursor(self) -> Cursor:
         """A new cursor. All cursors of a connection share its temporary sources and views."""
         self._check()
         return Cursor(self)
@@ -171,7 +171,7 @@ class Connection:
         if self._is_closed:
             raise InterfaceError("the connection is closed")
 
-    def __enter__(self) -> "Connection":
+    def __enter__(self) -> Connection:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -194,7 +194,7 @@ class Cursor:
         self._fetched = self._warned = 0
         self._is_closed = False
 
-    def execute(self, operation: str, parameters: Params = None) -> "Cursor":
+    def execute(self, operation: str, parameters: Params = None) -> Cursor:
         """Runs one statement. The text of EXPLAIN is a row with the column `text`."""
         self._check()
         self._reset()
@@ -271,7 +271,7 @@ class Cursor:
     def __iter__(self) -> Iterator[_Row]:
         return iter(self.fetchone, None)
 
-    def __enter__(self) -> "Cursor":
+    def __enter__(self) -> Cursor:
         return self
 
     def __exit__(self, *_: object) -> None:

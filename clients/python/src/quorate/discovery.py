@@ -7,7 +7,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
 
 from . import pb
-from ._flavor import F, Handle, Stream, direct, operation
+from ._flavor import Flavor, Handle, Stream, direct, operation
 from ._lease import Grant, Lease
 from ._runner import log
 from ._values import Seconds, duration, from_message, now, seconds
@@ -64,11 +64,11 @@ def _instance(instance: pb.discovery.Instance) -> Instance:
     return from_message(Instance, instance, id=instance.instance_id, health=health, metadata=dict(instance.metadata))
 
 
-def _health(name: Health) -> "pb.discovery.Health.ValueType":
+def _health(name: Health) -> pb.discovery.Health.ValueType:
     return pb.discovery.Health.Value(f"HEALTH_{name.upper()}")
 
 
-class Registration(Grant[F]):
+class Registration[F: Flavor](Grant[F]):
     """An instance that is renewed, and registered again if it has expired. See `Client.registration`.
 
     If another process has registered the same id, the reason of `error` is `INSTANCE_REPLACED`, and this
@@ -163,7 +163,7 @@ class Registration(Grant[F]):
         self._error = error
 
 
-class Services(Handle[F]):
+class Services[F: Flavor](Handle[F]):
     """`client.services`: finds instances. By default only those that should get calls, ordered by id."""
 
     @direct

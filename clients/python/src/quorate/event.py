@@ -6,7 +6,7 @@ import uuid
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, fields, is_dataclass, replace
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Literal
@@ -15,7 +15,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import pb
 from ._decode import convert
-from ._flavor import F, Handle, Stream, T, direct, operation
+from ._flavor import Flavor, Handle, Stream, direct, operation
 from ._history import History
 from ._status import Code
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
@@ -73,7 +73,7 @@ class RecordedEvent:
         """Parses the data; None if there is none."""
         return None if self.data is None else json.loads(self.data)
 
-    def parse(self, into: "builtins.type[T]") -> T:
+    def parse[T](self, into: builtins.type[T]) -> T:
         """The data as a dataclass or a model of Pydantic. Raises `ValueError` if it does not fit."""
         parsed: T = convert(self.json(), into, is_event=True)
         return parsed
@@ -128,7 +128,7 @@ def _start(start: Start) -> dict[str, Any]:
 
 
 def _time(moment: Timestamp) -> datetime:
-    return moment.ToDatetime(timezone.utc)
+    return moment.ToDatetime(UTC)
 
 
 def _as_json(value: object) -> object:
@@ -236,7 +236,7 @@ def _resume_at(request: pb.event.ReadRequest | pb.event.SubscribeRequest, number
     setattr(request, "from", number)
 
 
-class Events(Handle[F]):
+class Events[F: Flavor](Handle[F]):
     """`client.events`. Where a stream's name is optional, the empty name means all streams in their order."""
 
     @direct
@@ -373,7 +373,7 @@ class Events(Handle[F]):
 
         return await Stream(self, self._subscription(request, items))._opened()
 
-    async def _subscription(
+    async def _subscription[T](
         self, request: pb.event.SubscribeRequest, items: Callable[[pb.event.SubscribeResponse], T], cluster: str = ""
     ) -> AsyncGenerator[T]:
         """The `items` of each response. Each response advances the request, with which it is resumed."""

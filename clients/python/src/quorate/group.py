@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Literal, overload
 
 from . import pb
-from ._flavor import Async, Blocking, Caller, F, Handle, Stream, direct, operation
+from ._flavor import Async, Blocking, Caller, Flavor, Handle, Stream, direct, operation
 from ._runner import Work, as_error, log
 from ._status import is_fault, is_transient
 from ._values import Seconds, as_uuid, duration, now, positive, process_name, seconds
@@ -89,7 +89,7 @@ def _ends_consumer(error: BaseException) -> bool:
     return not isinstance(error, Exception) or isinstance(error, LockLost | ClientClosed | _WrongHandler)
 
 
-class Consumer(Caller[F]):
+class Consumer[F: Flavor](Caller[F]):
     """A member of a group. See `Groups.consumer`."""
 
     def __init__(self, parent: Handle[F], group: str, name: str, batch: int) -> None:
@@ -106,9 +106,9 @@ class Consumer(Caller[F]):
         self._extending: asyncio.Task[None] | None = None
 
     @overload
-    def run(self: "Consumer[Blocking]", handler: Callable[[Delivery], object]) -> None: ...
+    def run(self: Consumer[Blocking], handler: Callable[[Delivery], object]) -> None: ...
     @overload
-    def run(self: "Consumer[Async]", handler: Callable[[Delivery], Awaitable[object]]) -> Work[None]: ...
+    def run(self: Consumer[Async], handler: Callable[[Delivery], Awaitable[object]]) -> Work[None]: ...
     def run(self, handler: Callable[[Delivery], Any]) -> Any:
         """Calls the handler with one event after another, in the caller's thread or task, until `stop`.
 
@@ -270,7 +270,7 @@ class Consumer(Caller[F]):
             await self._settle()
 
 
-class Groups(Handle[F]):
+class Groups[F: Flavor](Handle[F]):
     """`client.groups`. All methods but `create` raise `GroupNotFound` if the group does not exist."""
 
     def consumer(self, group: str, *, name: str | None = None, batch: int = 1) -> Consumer[F]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import pb
-from ._flavor import F, Handle, Stream, direct, operation
+from ._flavor import Flavor, Handle, Stream, direct, operation
 from ._values import Data, Seconds, as_uuid, duration, encode
 from .errors import OutcomeUnknown, QuorateError, Refused, Unavailable
 from .lock import Fenced, Session
@@ -119,7 +119,7 @@ class Op:
         return pb.kv.RequestOp(delete_range=_deletion(key, prefix))
 
 
-class Kv(Handle[F]):
+class Kv[F: Flavor](Handle[F]):
     """`client.kv`. Reads are linearizable.
 
     A write with `lock` raises `WrongFencingToken` unless that lock is still held. Writes with the same
@@ -202,7 +202,7 @@ class Kv(Handle[F]):
             unused = old.kvs[0].lease_id if old.kvs else 0
         try:
             revision = (await self._core.call(request, pb.kv.PutResponse)).revision
-        except (Refused, Unavailable):
+        except Refused, Unavailable:
             runner.soon(lambda: runner.finish(self._close_unused(request.lease_id)))
             raise
         except OutcomeUnknown as error:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from . import pb
-from ._flavor import F, Handle, Scope, Stream, direct, operation
+from ._flavor import Flavor, Handle, Scope, Stream, direct, operation
 from ._lease import Lease
 from ._values import seconds
 from .errors import LockLost
@@ -19,7 +19,7 @@ class Fenced(Protocol):
         """The lock's name and token."""
 
 
-class Fence(Lease[F]):
+class Fence[F: Flavor](Lease[F]):
     """A lock or a leadership. Pass it as `lock=` to a write, which then fails unless it is still held."""
 
     _proof: pb.kv.HeldLock | None = None
@@ -30,7 +30,7 @@ class Fence(Lease[F]):
         request: Any,
         on_lost: Callable[[], object] | None,
         cancel: bool,
-        session: "Session[Any] | None",
+        session: Session[Any] | None,
     ) -> None:
         super().__init__(parent, request, on_lost, cancel, session)
         request.session_id = session.id if session else 0
@@ -54,7 +54,7 @@ class Fence(Lease[F]):
         return pb.session.KeepAliveRequest(lock=lock)
 
 
-class Lock(Fence[F]):
+class Lock[F: Flavor](Fence[F]):
     """A lock that is renewed while it is held. See `Client.lock`."""
 
     _LABEL = "lock {request.name!r}"
@@ -76,7 +76,7 @@ class Lock(Fence[F]):
         await self._core.call(request, pb.lock.ReleaseResponse)
 
 
-class Leadership(Fence[F]):
+class Leadership[F: Flavor](Fence[F]):
     """The leadership in an election. See `Client.leadership`."""
 
     _LABEL = "the leadership of {request.name!r}"
@@ -101,7 +101,7 @@ class Leadership(Fence[F]):
         await self._core.call(request, pb.election.ResignResponse)
 
 
-class Session(Lease[F]):
+class Session[F: Flavor](Lease[F]):
     """A session, whose keys, locks and instances end with it. See `Client.session`."""
 
     _LABEL = "the session"
@@ -140,7 +140,7 @@ def _leader(state: pb.election.LeaderResponse | pb.election.ObserveResponse) -> 
     return Leader(leader.value, leader.fencing_token, leader.owner) if state.HasField("leader") else None
 
 
-class Elections(Handle[F]):
+class Elections[F: Flavor](Handle[F]):
     """`client.elections`: finds leaders. `Client.leadership` enters an election."""
 
     @direct

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from . import pb
@@ -39,7 +39,7 @@ class ProblemList:
     unchecked: list[str]
 
     @staticmethod
-    def _of(response: pb.cluster.ListProblemsResponse) -> "ProblemList":
+    def _of(response: pb.cluster.ListProblemsResponse) -> ProblemList:
         omitted = {_code(cut.code): cut.count for cut in response.omitted}
         unchecked = [part.reason for part in response.unchecked]
         return ProblemList([_problem(found) for found in response.problems], omitted, unchecked)
@@ -52,7 +52,7 @@ def _problem(found: pb.cluster.Problem) -> Problem:
         scope=_name(pb.cluster.ProblemScope, found.scope, "PROBLEM_SCOPE_"),
         object_kind=found.object_kind,
         object=found.object,
-        since=found.since.ToDatetime(timezone.utc) if found.HasField("since") else None,
+        since=found.since.ToDatetime(UTC) if found.HasField("since") else None,
         summary=found.summary,
         runbook=found.runbook,
         details=dict(found.details),

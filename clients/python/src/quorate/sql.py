@@ -10,7 +10,7 @@ import operator
 import re
 import uuid
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Literal
 
@@ -18,7 +18,7 @@ from grpc import StatusCode
 
 from . import pb
 from ._core import Core
-from ._flavor import F, Handle, Stream, operation
+from ._flavor import Flavor, Handle, Stream, operation
 from ._values import as_uuid, now, timestamp
 from .errors import QuorateError, TooLarge, ViewBehind
 
@@ -41,17 +41,11 @@ _SCALARS: dict[str, _Convert] = {
     "DOUBLE": float,
     "FLOAT": float,
     "INTERVAL": lambda millis: timedelta(milliseconds=millis),
-    "TIME": lambda text: time.fromisoformat(_microseconds(text)),
-    "TIMESTAMP": lambda text: datetime.fromisoformat(_microseconds(text)).replace(tzinfo=timezone.utc),
+    "TIME": time.fromisoformat,
+    "TIMESTAMP": lambda text: datetime.fromisoformat(text).replace(tzinfo=UTC),
 }
 _NAMES = "BOOLEAN|INTERVAL|TINYINT|SMALLINT|INT|BIGINT|FLOAT|DOUBLE|DECIMAL|STRING|BYTES|DATE|TIMESTAMP|TIME|NULL"
 _TYPE = rf"ARRAY<|MAP<|MULTISET<|ROW<|({_NAMES})(?:\([\d, ]+\))?(?=, |>|$)"
-
-
-def _microseconds(text: str) -> str:
-    """A time with six places, which is all that Python holds, and one of two forms that 3.10 reads."""
-    whole, _, fraction = text.partition(".")
-    return f"{whole}.{fraction:0<6.6}"
 
 
 class Row(dict[str, Any]):
@@ -72,7 +66,7 @@ class ViewRows(list[Row]):
         converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
         super().__init__(_row(text, "insert", converters) for text in page.rows)
         self.position: int = page.position
-        self.log_time: datetime = page.log_time.ToDatetime(timezone.utc)
+        self.log_time: datetime = page.log_time.ToDatetime(UTC)
         self.notes = list(page.notes)
         self.next_page_token: bytes = page.next_page_token
 
@@ -179,7 +173,7 @@ def _converter(text: str) -> tuple[_Convert, str]:
     return lambda value: None if value is None else convert(value), rest
 
 
-class Result(Stream[F, Row]):
+class Result[F: Flavor](Stream[F, Row]):
     """The rows of a statement. See `Client.sql`."""
 
     def __init__(self, parent: Handle[F], request: pb.sql.ExecuteRequest) -> None:
@@ -211,7 +205,7 @@ class Result(Stream[F, Row]):
         return list(self._state.notes)
 
 
-class Script(Handle[F]):
+class Script[F: Flavor](Handle[F]):
     """Statements that share temporary sources and views. Those are kept here, not in the cluster."""
 
     def __init__(self, parent: Handle[F]) -> None:

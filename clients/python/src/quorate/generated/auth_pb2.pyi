@@ -3,30 +3,30 @@
 isort:skip_file
 Users, roles, tokens and namespaces."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Mode:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ModeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Mode.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Mode.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MODE_UNSPECIFIED: _Mode.ValueType  # 0
     """Not set."""
     MODE_OFF: _Mode.ValueType  # 1
@@ -47,14 +47,14 @@ MODE_OBSERVE: Mode.ValueType  # 2
 """Every call is served, and the node logs those that it would deny."""
 MODE_ENFORCE: Mode.ValueType  # 3
 """A call needs a credential and grants."""
-global___Mode = Mode
+Global___Mode: _TypeAlias = Mode  # noqa: Y015
 
 class _Kind:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Kind.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Kind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     KIND_UNSPECIFIED: _Kind.ValueType  # 0
     """Not set."""
     KIND_KEY: _Kind.ValueType  # 1
@@ -107,14 +107,14 @@ KIND_RESOURCE: Kind.ValueType  # 9
 """Databases that take part in transactions."""
 KIND_SHARDS: Kind.ValueType  # 10
 """Shard sets, and the locks of their shards."""
-global___Kind = Kind
+Global___Kind: _TypeAlias = Kind  # noqa: Y015
 
 class _Access:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _AccessEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Access.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _AccessEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Access.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ACCESS_UNSPECIFIED: _Access.ValueType  # 0
     """Not set."""
     ACCESS_READ: _Access.ValueType  # 1
@@ -135,14 +135,14 @@ ACCESS_WRITE: Access.ValueType  # 2
 """Changing. It does not include reading."""
 ACCESS_ADMIN: Access.ValueType  # 3
 """Both, and destructive calls such as deleting a stream or breaking a lock."""
-global___Access = Access
+Global___Access: _TypeAlias = Access  # noqa: Y015
 
 class _Match:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MatchEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Match.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MatchEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Match.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MATCH_UNSPECIFIED: _Match.ValueType  # 0
     """Not set."""
     MATCH_SUBJECT: _Match.ValueType  # 1
@@ -163,478 +163,539 @@ MATCH_SUBJECT_PREFIX: Match.ValueType  # 2
 """Those whose subject starts with this text. It is empty, or ends with a separator such as `:` or `/`."""
 MATCH_GROUP: Match.ValueType  # 3
 """Those with this group."""
-global___Match = Match
+Global___Match: _TypeAlias = Match  # noqa: Y015
 
-@typing.final
-class Grant(google.protobuf.message.Message):
+@_typing.final
+class Grant(_message.Message):
     """Allows one access to one name, or to all names with a prefix."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KIND_FIELD_NUMBER: builtins.int
-    ACCESS_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    kind: global___Kind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    kind: Global___Kind.ValueType
     """The kind of the name. Required."""
-    access: global___Access.ValueType
+    access: Global___Access.ValueType
     """The access. Required."""
-    name: builtins.bytes
+    name: _builtins.bytes
     """The name or prefix, at most 1,024 bytes. Only a prefix may be empty."""
-    prefix: builtins.bool
+    prefix: _builtins.bool
     """Whether `name` is a prefix."""
     def __init__(
         self,
         *,
-        kind: global___Kind.ValueType = ...,
-        access: global___Access.ValueType = ...,
-        name: builtins.bytes = ...,
-        prefix: builtins.bool = ...,
+        kind: Global___Kind.ValueType = ...,
+        access: Global___Access.ValueType = ...,
+        name: _builtins.bytes = ...,
+        prefix: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["access", b"access", "kind", b"kind", "name", b"name", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "kind", b"kind", "name", b"name", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Grant = Grant
+Global___Grant: _TypeAlias = Grant  # noqa: Y015
 
-@typing.final
-class Role(google.protobuf.message.Message):
+@_typing.final
+class Role(_message.Message):
     """A named set of grants."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    GRANTS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    GRANTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name: 1 to 128 letters, digits and `_.@-`, after an optional `NAMESPACE/`."""
-    @property
-    def grants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Its grants: at most 256, with 16 KiB in all."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        grants: collections.abc.Iterable[global___Grant] | None = ...,
+        name: _builtins.str = ...,
+        grants: _abc.Iterable[Global___Grant] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["grants", b"grants", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Role = Role
+Global___Role: _TypeAlias = Role  # noqa: Y015
 
-@typing.final
-class User(google.protobuf.message.Message):
+@_typing.final
+class User(_message.Message):
     """A user, without its secrets."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    IDENTITIES_FIELD_NUMBER: builtins.int
-    TOKENS_FIELD_NUMBER: builtins.int
-    HAS_PASSWORD_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    IDENTITIES_FIELD_NUMBER: _builtins.int
+    TOKENS_FIELD_NUMBER: _builtins.int
+    HAS_PASSWORD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name, with the rules for roles. `anonymous` and `node` are reserved."""
-    has_password: builtins.bool
+    has_password: _builtins.bool
     """Whether it has a password, which works only in etcd's API."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its roles, at most 32."""
 
-    @property
-    def identities(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def identities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names in client certificates that identify it, at most 8: URIs such as
         `spiffe://example.org/billing`, DNS names in lower case, and common names as `CN=billing`.
         """
 
-    @property
-    def tokens(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Token]:
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]:
         """Its tokens, at most 32."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        roles: collections.abc.Iterable[builtins.str] | None = ...,
-        identities: collections.abc.Iterable[builtins.str] | None = ...,
-        tokens: collections.abc.Iterable[global___Token] | None = ...,
-        has_password: builtins.bool = ...,
+        name: _builtins.str = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
+        identities: _abc.Iterable[_builtins.str] | None = ...,
+        tokens: _abc.Iterable[Global___Token] | None = ...,
+        has_password: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["has_password", b"has_password", "identities", b"identities", "name", b"name", "roles", b"roles", "tokens", b"tokens"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_password", b"has_password", "identities", b"identities", "name", b"name", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___User = User
+Global___User: _TypeAlias = User  # noqa: Y015
 
-@typing.final
-class Token(google.protobuf.message.Message):
+@_typing.final
+class Token(_message.Message):
     """A token, without its secret."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKEN_ID_FIELD_NUMBER: builtins.int
-    LABEL_FIELD_NUMBER: builtins.int
-    EXPIRE_TIME_FIELD_NUMBER: builtins.int
-    token_id: builtins.int
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
+    LABEL_FIELD_NUMBER: _builtins.int
+    EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    token_id: _builtins.int
     """Its id, which is never used again."""
-    label: builtins.str
+    label: _builtins.str
     """A label for people."""
-    @property
-    def expire_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def expire_time(self) -> _timestamp_pb2.Timestamp:
         """When it expires."""
 
     def __init__(
         self,
         *,
-        token_id: builtins.int = ...,
-        label: builtins.str = ...,
-        expire_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        token_id: _builtins.int = ...,
+        label: _builtins.str = ...,
+        expire_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["expire_time", b"expire_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expire_time", b"expire_time", "label", b"label", "token_id", b"token_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "label", b"label", "token_id", b"token_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Token = Token
+Global___Token: _TypeAlias = Token  # noqa: Y015
 
-@typing.final
-class Secret(google.protobuf.message.Message):
+@_typing.final
+class Secret(_message.Message):
     """What the cluster stores of a token. The client generates the token from 256 random bits, and never
     sends it in a message.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHA256_FIELD_NUMBER: builtins.int
-    SCRAM_FIELD_NUMBER: builtins.int
-    sha256: builtins.bytes
+    SHA256_FIELD_NUMBER: _builtins.int
+    SCRAM_FIELD_NUMBER: _builtins.int
+    sha256: _builtins.bytes
     """The SHA-256 hash of the token's text: 32 bytes."""
-    @property
-    def scram(self) -> global___ScramVerifier:
+    @_builtins.property
+    def scram(self) -> Global___ScramVerifier:
         """For protocols that authenticate with SCRAM. Without it, they refuse the token."""
 
     def __init__(
         self,
         *,
-        sha256: builtins.bytes = ...,
-        scram: global___ScramVerifier | None = ...,
+        sha256: _builtins.bytes = ...,
+        scram: Global___ScramVerifier | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["scram", b"scram"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["scram", b"scram", "sha256", b"sha256"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scram", b"scram"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["scram", b"scram", "sha256", b"sha256"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Secret = Secret
+Global___Secret: _TypeAlias = Secret  # noqa: Y015
 
-@typing.final
-class ScramVerifier(google.protobuf.message.Message):
+@_typing.final
+class ScramVerifier(_message.Message):
     """A verifier of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677), with the token as the password.
     Logins use the salt `quorate-token-v1` and 4,096 iterations for every token.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SALT_FIELD_NUMBER: builtins.int
-    ITERATIONS_FIELD_NUMBER: builtins.int
-    STORED_KEY_FIELD_NUMBER: builtins.int
-    SERVER_KEY_FIELD_NUMBER: builtins.int
-    STORED_KEY_512_FIELD_NUMBER: builtins.int
-    SERVER_KEY_512_FIELD_NUMBER: builtins.int
-    salt: builtins.bytes
+    SALT_FIELD_NUMBER: _builtins.int
+    ITERATIONS_FIELD_NUMBER: _builtins.int
+    STORED_KEY_FIELD_NUMBER: _builtins.int
+    SERVER_KEY_FIELD_NUMBER: _builtins.int
+    STORED_KEY_512_FIELD_NUMBER: _builtins.int
+    SERVER_KEY_512_FIELD_NUMBER: _builtins.int
+    salt: _builtins.bytes
     """The salt: 16 to 64 bytes."""
-    iterations: builtins.int
+    iterations: _builtins.int
     """The number of iterations: 4,096 to 16,384."""
-    stored_key: builtins.bytes
+    stored_key: _builtins.bytes
     """StoredKey: 32 bytes."""
-    server_key: builtins.bytes
+    server_key: _builtins.bytes
     """ServerKey: 32 bytes."""
-    stored_key_512: builtins.bytes
+    stored_key_512: _builtins.bytes
     """StoredKey with SHA-512: 64 bytes, or empty."""
-    server_key_512: builtins.bytes
+    server_key_512: _builtins.bytes
     """ServerKey with SHA-512: as long as `stored_key_512`."""
     def __init__(
         self,
         *,
-        salt: builtins.bytes = ...,
-        iterations: builtins.int = ...,
-        stored_key: builtins.bytes = ...,
-        server_key: builtins.bytes = ...,
-        stored_key_512: builtins.bytes = ...,
-        server_key_512: builtins.bytes = ...,
+        salt: _builtins.bytes = ...,
+        iterations: _builtins.int = ...,
+        stored_key: _builtins.bytes = ...,
+        server_key: _builtins.bytes = ...,
+        stored_key_512: _builtins.bytes = ...,
+        server_key_512: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["iterations", b"iterations", "salt", b"salt", "server_key", b"server_key", "server_key_512", b"server_key_512", "stored_key", b"stored_key", "stored_key_512", b"stored_key_512"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["iterations", b"iterations", "salt", b"salt", "server_key", b"server_key", "server_key_512", b"server_key_512", "stored_key", b"stored_key", "stored_key_512", b"stored_key_512"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScramVerifier = ScramVerifier
+Global___ScramVerifier: _TypeAlias = ScramVerifier  # noqa: Y015
 
-@typing.final
-class Quotas(google.protobuf.message.Message):
+@_typing.final
+class Quotas(_message.Message):
     """The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BYTES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    SESSIONS_FIELD_NUMBER: builtins.int
-    WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
-    NON_EVENT_BYTES_FIELD_NUMBER: builtins.int
-    NON_EVENT_WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
-    bytes: builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    WRITES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    NON_EVENT_BYTES_FIELD_NUMBER: _builtins.int
+    NON_EVENT_WRITES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    bytes: _builtins.int
     """The bytes of all that it stores, such as keys, events, consumer groups and views. Default: 1 TiB."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of its keys. Default: 100,000."""
-    sessions: builtins.int
+    sessions: _builtins.int
     """The number of sessions of its users. Default: 1,000."""
-    writes_per_second: builtins.int
+    writes_per_second: _builtins.int
     """The puts, events and other writes that each node accepts per second. Default: 100,000."""
-    non_event_bytes: builtins.int
+    non_event_bytes: _builtins.int
     """The part of `bytes` that all but events may take. Default: 1 GiB until `bytes` is set, and then no
     limit of its own.
     """
-    non_event_writes_per_second: builtins.int
+    non_event_writes_per_second: _builtins.int
     """The part of `writes_per_second` that all but events may take. Default: 2,000 until
     `writes_per_second` is set, and then no limit of its own.
     """
     def __init__(
         self,
         *,
-        bytes: builtins.int | None = ...,
-        keys: builtins.int | None = ...,
-        sessions: builtins.int | None = ...,
-        writes_per_second: builtins.int | None = ...,
-        non_event_bytes: builtins.int | None = ...,
-        non_event_writes_per_second: builtins.int | None = ...,
+        bytes: _builtins.int | None = ...,
+        keys: _builtins.int | None = ...,
+        sessions: _builtins.int | None = ...,
+        writes_per_second: _builtins.int | None = ...,
+        non_event_bytes: _builtins.int | None = ...,
+        non_event_writes_per_second: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_bytes", b"_bytes"]) -> typing.Literal["bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_keys", b"_keys"]) -> typing.Literal["keys"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_non_event_bytes", b"_non_event_bytes"]) -> typing.Literal["non_event_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_non_event_writes_per_second", b"_non_event_writes_per_second"]) -> typing.Literal["non_event_writes_per_second"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_sessions", b"_sessions"]) -> typing.Literal["sessions"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_writes_per_second", b"_writes_per_second"]) -> typing.Literal["writes_per_second"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
+    _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__keys: _TypeAlias = _typing.Literal["keys"]  # noqa: Y015
+    _WhichOneofArgType__keys: _TypeAlias = _typing.Literal["_keys", b"_keys"]  # noqa: Y015
+    _WhichOneofReturnType__non_event_bytes: _TypeAlias = _typing.Literal["non_event_bytes"]  # noqa: Y015
+    _WhichOneofArgType__non_event_bytes: _TypeAlias = _typing.Literal["_non_event_bytes", b"_non_event_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__non_event_writes_per_second: _TypeAlias = _typing.Literal["non_event_writes_per_second"]  # noqa: Y015
+    _WhichOneofArgType__non_event_writes_per_second: _TypeAlias = _typing.Literal["_non_event_writes_per_second", b"_non_event_writes_per_second"]  # noqa: Y015
+    _WhichOneofReturnType__sessions: _TypeAlias = _typing.Literal["sessions"]  # noqa: Y015
+    _WhichOneofArgType__sessions: _TypeAlias = _typing.Literal["_sessions", b"_sessions"]  # noqa: Y015
+    _WhichOneofReturnType__writes_per_second: _TypeAlias = _typing.Literal["writes_per_second"]  # noqa: Y015
+    _WhichOneofArgType__writes_per_second: _TypeAlias = _typing.Literal["_writes_per_second", b"_writes_per_second"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes) -> _WhichOneofReturnType__bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keys) -> _WhichOneofReturnType__keys | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__non_event_bytes) -> _WhichOneofReturnType__non_event_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__non_event_writes_per_second) -> _WhichOneofReturnType__non_event_writes_per_second | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__sessions) -> _WhichOneofReturnType__sessions | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__writes_per_second) -> _WhichOneofReturnType__writes_per_second | None: ...
 
-global___Quotas = Quotas
+Global___Quotas: _TypeAlias = Quotas  # noqa: Y015
 
-@typing.final
-class Usage(google.protobuf.message.Message):
+@_typing.final
+class Usage(_message.Message):
     """What a namespace uses of its quotas."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BYTES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    SESSIONS_FIELD_NUMBER: builtins.int
-    OVERHEAD_BYTES_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_FIELD_NUMBER: builtins.int
-    bytes: builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    OVERHEAD_BYTES_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_FIELD_NUMBER: _builtins.int
+    bytes: _builtins.int
     """Stored bytes."""
-    keys: builtins.int
+    keys: _builtins.int
     """Keys."""
-    sessions: builtins.int
+    sessions: _builtins.int
     """Sessions."""
-    overhead_bytes: builtins.int
+    overhead_bytes: _builtins.int
     """The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
     consumer groups, views, the names of deleted streams and more.
     """
-    event_bytes: builtins.int
+    event_bytes: _builtins.int
     """The part of `bytes` that events take. The rest counts against `non_event_bytes`."""
     def __init__(
         self,
         *,
-        bytes: builtins.int = ...,
-        keys: builtins.int = ...,
-        sessions: builtins.int = ...,
-        overhead_bytes: builtins.int = ...,
-        event_bytes: builtins.int = ...,
+        bytes: _builtins.int = ...,
+        keys: _builtins.int = ...,
+        sessions: _builtins.int = ...,
+        overhead_bytes: _builtins.int = ...,
+        event_bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "event_bytes", b"event_bytes", "keys", b"keys", "overhead_bytes", b"overhead_bytes", "sessions", b"sessions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "event_bytes", b"event_bytes", "keys", b"keys", "overhead_bytes", b"overhead_bytes", "sessions", b"sessions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Usage = Usage
+Global___Usage: _TypeAlias = Usage  # noqa: Y015
 
-@typing.final
-class Namespace(google.protobuf.message.Message):
+@_typing.final
+class Namespace(_message.Message):
     """A prefix of names with quotas."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    QUOTAS_FIELD_NUMBER: builtins.int
-    USAGE_FIELD_NUMBER: builtins.int
-    COUNTING_FIELD_NUMBER: builtins.int
-    REJECTS_EVENTS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    USAGE_FIELD_NUMBER: _builtins.int
+    COUNTING_FIELD_NUMBER: _builtins.int
+    REJECTS_EVENTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name, without the slash: 1 to 63 lower-case letters, digits and `-`."""
-    counting: builtins.bool
+    counting: _builtins.bool
     """Whether data from before its creation or an upgrade is still being counted, so that `usage` is too low."""
-    rejects_events: builtins.bool
+    rejects_events: _builtins.bool
     """Whether it rejects appends of events, because the rest of its quota of bytes is reserved for locks, keys
     and other coordination. Only lists set this.
     """
-    @property
-    def quotas(self) -> global___Quotas:
+    @_builtins.property
+    def quotas(self) -> Global___Quotas:
         """Its quotas."""
 
-    @property
-    def usage(self) -> global___Usage:
+    @_builtins.property
+    def usage(self) -> Global___Usage:
         """Its usage."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        quotas: global___Quotas | None = ...,
-        usage: global___Usage | None = ...,
-        counting: builtins.bool = ...,
-        rejects_events: builtins.bool = ...,
+        name: _builtins.str = ...,
+        quotas: Global___Quotas | None = ...,
+        usage: Global___Usage | None = ...,
+        counting: _builtins.bool = ...,
+        rejects_events: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["quotas", b"quotas", "usage", b"usage"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["counting", b"counting", "name", b"name", "quotas", b"quotas", "rejects_events", b"rejects_events", "usage", b"usage"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas", "usage", b"usage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counting", b"counting", "name", b"name", "quotas", b"quotas", "rejects_events", b"rejects_events", "usage", b"usage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Namespace = Namespace
+Global___Namespace: _TypeAlias = Namespace  # noqa: Y015
 
-@typing.final
-class InitRequest(google.protobuf.message.Message):
+@_typing.final
+class InitRequest(_message.Message):
     """The request of Init."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SECRET_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    MODE_FIELD_NUMBER: builtins.int
-    mode: global___Mode.ValueType
+    SECRET_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    mode: Global___Mode.ValueType
     """The mode from then on. Default: off."""
-    @property
-    def secret(self) -> global___Secret:
+    @_builtins.property
+    def secret(self) -> Global___Secret:
         """The first token. Required."""
 
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """How long it is valid, up to 10 years. Default: 90 days."""
 
     def __init__(
         self,
         *,
-        secret: global___Secret | None = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        mode: global___Mode.ValueType = ...,
+        secret: Global___Secret | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        mode: Global___Mode.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["secret", b"secret", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["mode", b"mode", "secret", b"secret", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["secret", b"secret", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "secret", b"secret", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InitRequest = InitRequest
+Global___InitRequest: _TypeAlias = InitRequest  # noqa: Y015
 
-@typing.final
-class InitResponse(google.protobuf.message.Message):
+@_typing.final
+class InitResponse(_message.Message):
     """The response of Init."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKEN_FIELD_NUMBER: builtins.int
-    @property
-    def token(self) -> global___Token:
+    TOKEN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def token(self) -> Global___Token:
         """The first token."""
 
     def __init__(
         self,
         *,
-        token: global___Token | None = ...,
+        token: Global___Token | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["token", b"token"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InitResponse = InitResponse
+Global___InitResponse: _TypeAlias = InitResponse  # noqa: Y015
 
-@typing.final
-class SetModeRequest(google.protobuf.message.Message):
+@_typing.final
+class SetModeRequest(_message.Message):
     """The request of SetMode."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MODE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    COMMON_NAMES_FIELD_NUMBER: builtins.int
-    mode: global___Mode.ValueType
+    MODE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    COMMON_NAMES_FIELD_NUMBER: _builtins.int
+    mode: Global___Mode.ValueType
     """The new mode. Required, unless `common_names` is set."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    common_names: builtins.bool
+    common_names: _builtins.bool
     """Sets whether a client certificate without a bound name identifies the user that is named like its
     common name.
     """
     def __init__(
         self,
         *,
-        mode: global___Mode.ValueType = ...,
-        request_id: builtins.str = ...,
-        common_names: builtins.bool | None = ...,
+        mode: Global___Mode.ValueType = ...,
+        request_id: _builtins.str = ...,
+        common_names: _builtins.bool | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_common_names", b"_common_names", "common_names", b"common_names"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_common_names", b"_common_names", "common_names", b"common_names", "mode", b"mode", "request_id", b"request_id"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_common_names", b"_common_names"]) -> typing.Literal["common_names"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_common_names", b"_common_names", "common_names", b"common_names"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_common_names", b"_common_names", "common_names", b"common_names", "mode", b"mode", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__common_names: _TypeAlias = _typing.Literal["common_names"]  # noqa: Y015
+    _WhichOneofArgType__common_names: _TypeAlias = _typing.Literal["_common_names", b"_common_names"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__common_names) -> _WhichOneofReturnType__common_names | None: ...
 
-global___SetModeRequest = SetModeRequest
+Global___SetModeRequest: _TypeAlias = SetModeRequest  # noqa: Y015
 
-@typing.final
-class SetModeResponse(google.protobuf.message.Message):
+@_typing.final
+class SetModeResponse(_message.Message):
     """The response of SetMode."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREVIOUS_FIELD_NUMBER: builtins.int
-    previous: global___Mode.ValueType
+    PREVIOUS_FIELD_NUMBER: _builtins.int
+    previous: Global___Mode.ValueType
     """The mode before."""
     def __init__(
         self,
         *,
-        previous: global___Mode.ValueType = ...,
+        previous: Global___Mode.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["previous", b"previous"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["previous", b"previous"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetModeResponse = SetModeResponse
+Global___SetModeResponse: _TypeAlias = SetModeResponse  # noqa: Y015
 
-@typing.final
-class StatusRequest(google.protobuf.message.Message):
+@_typing.final
+class StatusRequest(_message.Message):
     """The request of Status."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusRequest = StatusRequest
+Global___StatusRequest: _TypeAlias = StatusRequest  # noqa: Y015
 
-@typing.final
-class StatusResponse(google.protobuf.message.Message):
+@_typing.final
+class StatusResponse(_message.Message):
     """The response of Status."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INITIALIZED_FIELD_NUMBER: builtins.int
-    MODE_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    SUBJECT_FIELD_NUMBER: builtins.int
-    COMMON_NAMES_FIELD_NUMBER: builtins.int
-    initialized: builtins.bool
+    INITIALIZED_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    COMMON_NAMES_FIELD_NUMBER: _builtins.int
+    initialized: _builtins.bool
     """Whether Init was called."""
-    mode: global___Mode.ValueType
+    mode: Global___Mode.ValueType
     """The mode."""
-    namespace: builtins.str
+    namespace: _builtins.str
     """The namespace whose quotas the caller's sessions count against; empty if there is none."""
-    common_names: builtins.bool
+    common_names: _builtins.bool
     """Whether the common names of client certificates identify users without being bound. False without a
     valid credential.
     """
-    @property
-    def user(self) -> global___User:
+    @_builtins.property
+    def user(self) -> Global___User:
         """The caller; absent without a valid credential."""
 
-    @property
-    def subject(self) -> global___Subject:
+    @_builtins.property
+    def subject(self) -> Global___Subject:
         """Set if the caller has a JWT. `user` then has the roles of all its bindings, and the name of the
         bound user, or else `ISSUER:SUBJECT`.
         """
@@ -642,1314 +703,1502 @@ class StatusResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        initialized: builtins.bool = ...,
-        mode: global___Mode.ValueType = ...,
-        user: global___User | None = ...,
-        namespace: builtins.str = ...,
-        subject: global___Subject | None = ...,
-        common_names: builtins.bool = ...,
+        initialized: _builtins.bool = ...,
+        mode: Global___Mode.ValueType = ...,
+        user: Global___User | None = ...,
+        namespace: _builtins.str = ...,
+        subject: Global___Subject | None = ...,
+        common_names: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["subject", b"subject", "user", b"user"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["common_names", b"common_names", "initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "subject", b"subject", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["subject", b"subject", "user", b"user"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["common_names", b"common_names", "initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "subject", b"subject", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusResponse = StatusResponse
+Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
-@typing.final
-class CanRequest(google.protobuf.message.Message):
+@_typing.final
+class CanRequest(_message.Message):
     """The request of Can."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    WANTED_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    WANTED_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The caller or a user that it manages; empty for the caller."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
-    @property
-    def wanted(self) -> global___Grant:
+    @_builtins.property
+    def wanted(self) -> Global___Grant:
         """The access in question. Required."""
 
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        wanted: global___Grant | None = ...,
-        stale: builtins.bool = ...,
+        user: _builtins.str = ...,
+        wanted: Global___Grant | None = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["wanted", b"wanted"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale", "user", b"user", "wanted", b"wanted"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["wanted", b"wanted"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale", "user", b"user", "wanted", b"wanted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CanRequest = CanRequest
+Global___CanRequest: _TypeAlias = CanRequest  # noqa: Y015
 
-@typing.final
-class CanResponse(google.protobuf.message.Message):
+@_typing.final
+class CanResponse(_message.Message):
     """The response of Can."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ALLOWED_FIELD_NUMBER: builtins.int
-    ROLE_FIELD_NUMBER: builtins.int
-    GRANT_FIELD_NUMBER: builtins.int
-    allowed: builtins.bool
+    ALLOWED_FIELD_NUMBER: _builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
+    GRANT_FIELD_NUMBER: _builtins.int
+    allowed: _builtins.bool
     """Whether the user's grants allow it, whatever the mode is."""
-    role: builtins.str
+    role: _builtins.str
     """The role with the grant."""
-    @property
-    def grant(self) -> global___Grant:
+    @_builtins.property
+    def grant(self) -> Global___Grant:
         """The grant that allows it."""
 
     def __init__(
         self,
         *,
-        allowed: builtins.bool = ...,
-        role: builtins.str = ...,
-        grant: global___Grant | None = ...,
+        allowed: _builtins.bool = ...,
+        role: _builtins.str = ...,
+        grant: Global___Grant | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["grant", b"grant"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["allowed", b"allowed", "grant", b"grant", "role", b"role"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["grant", b"grant"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "grant", b"grant", "role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CanResponse = CanResponse
+Global___CanResponse: _TypeAlias = CanResponse  # noqa: Y015
 
-@typing.final
-class CreateUserRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateUserRequest(_message.Message):
     """The request of CreateUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    IDENTITIES_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    IDENTITIES_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its roles, which must exist."""
 
-    @property
-    def identities(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def identities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its identities. Only an administrator may bind one."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        roles: collections.abc.Iterable[builtins.str] | None = ...,
-        identities: collections.abc.Iterable[builtins.str] | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
+        identities: _abc.Iterable[_builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["identities", b"identities", "name", b"name", "request_id", b"request_id", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["identities", b"identities", "name", b"name", "request_id", b"request_id", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateUserRequest = CreateUserRequest
+Global___CreateUserRequest: _TypeAlias = CreateUserRequest  # noqa: Y015
 
-@typing.final
-class CreateUserResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateUserResponse(_message.Message):
     """The response of CreateUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    @property
-    def user(self) -> global___User:
+    USER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def user(self) -> Global___User:
         """The user."""
 
     def __init__(
         self,
         *,
-        user: global___User | None = ...,
+        user: Global___User | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["user", b"user"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateUserResponse = CreateUserResponse
+Global___CreateUserResponse: _TypeAlias = CreateUserResponse  # noqa: Y015
 
-@typing.final
-class UpdateUserRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateUserRequest(_message.Message):
     """The request of UpdateUser. Removals come first."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ADD_ROLES_FIELD_NUMBER: builtins.int
-    REMOVE_ROLES_FIELD_NUMBER: builtins.int
-    ADD_IDENTITIES_FIELD_NUMBER: builtins.int
-    REMOVE_IDENTITIES_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REMOVE_PASSWORD_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ADD_ROLES_FIELD_NUMBER: _builtins.int
+    REMOVE_ROLES_FIELD_NUMBER: _builtins.int
+    ADD_IDENTITIES_FIELD_NUMBER: _builtins.int
+    REMOVE_IDENTITIES_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REMOVE_PASSWORD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    remove_password: builtins.bool
+    remove_password: _builtins.bool
     """Removes its password, if it has one. Its logins end."""
-    @property
-    def add_roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def add_roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Roles to add."""
 
-    @property
-    def remove_roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def remove_roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Roles to remove. NOT_FOUND (AUTH_OBJECT_NOT_FOUND) if it lacks one."""
 
-    @property
-    def add_identities(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def add_identities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Identities to bind. Only an administrator may."""
 
-    @property
-    def remove_identities(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def remove_identities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Identities to remove. NOT_FOUND (AUTH_OBJECT_NOT_FOUND) if it lacks one."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        add_roles: collections.abc.Iterable[builtins.str] | None = ...,
-        remove_roles: collections.abc.Iterable[builtins.str] | None = ...,
-        add_identities: collections.abc.Iterable[builtins.str] | None = ...,
-        remove_identities: collections.abc.Iterable[builtins.str] | None = ...,
-        request_id: builtins.str = ...,
-        remove_password: builtins.bool = ...,
+        name: _builtins.str = ...,
+        add_roles: _abc.Iterable[_builtins.str] | None = ...,
+        remove_roles: _abc.Iterable[_builtins.str] | None = ...,
+        add_identities: _abc.Iterable[_builtins.str] | None = ...,
+        remove_identities: _abc.Iterable[_builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
+        remove_password: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["add_identities", b"add_identities", "add_roles", b"add_roles", "name", b"name", "remove_identities", b"remove_identities", "remove_password", b"remove_password", "remove_roles", b"remove_roles", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_identities", b"add_identities", "add_roles", b"add_roles", "name", b"name", "remove_identities", b"remove_identities", "remove_password", b"remove_password", "remove_roles", b"remove_roles", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateUserRequest = UpdateUserRequest
+Global___UpdateUserRequest: _TypeAlias = UpdateUserRequest  # noqa: Y015
 
-@typing.final
-class UpdateUserResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateUserResponse(_message.Message):
     """The response of UpdateUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    @property
-    def user(self) -> global___User:
+    USER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def user(self) -> Global___User:
         """The user after the change."""
 
     def __init__(
         self,
         *,
-        user: global___User | None = ...,
+        user: Global___User | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["user", b"user"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateUserResponse = UpdateUserResponse
+Global___UpdateUserResponse: _TypeAlias = UpdateUserResponse  # noqa: Y015
 
-@typing.final
-class DeleteUserRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteUserRequest(_message.Message):
     """The request of DeleteUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserRequest = DeleteUserRequest
+Global___DeleteUserRequest: _TypeAlias = DeleteUserRequest  # noqa: Y015
 
-@typing.final
-class DeleteUserResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteUserResponse(_message.Message):
     """The response of DeleteUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserResponse = DeleteUserResponse
+Global___DeleteUserResponse: _TypeAlias = DeleteUserResponse  # noqa: Y015
 
-@typing.final
-class ListUsersRequest(google.protobuf.message.Message):
+@_typing.final
+class ListUsersRequest(_message.Message):
     """The request of ListUsers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Only names with this prefix."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most users in the page; the default and the limit are 1,000. A page also ends after 1 MiB."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListUsersRequest = ListUsersRequest
+Global___ListUsersRequest: _TypeAlias = ListUsersRequest  # noqa: Y015
 
-@typing.final
-class ListUsersResponse(google.protobuf.message.Message):
+@_typing.final
+class ListUsersResponse(_message.Message):
     """The response of ListUsers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USERS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    USERS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___User]:
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]:
         """The users."""
 
     def __init__(
         self,
         *,
-        users: collections.abc.Iterable[global___User] | None = ...,
-        next_page_token: builtins.str = ...,
+        users: _abc.Iterable[Global___User] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListUsersResponse = ListUsersResponse
+Global___ListUsersResponse: _TypeAlias = ListUsersResponse  # noqa: Y015
 
-@typing.final
-class CreateTokenRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateTokenRequest(_message.Message):
     """The request of CreateToken."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    SECRET_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LABEL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LABEL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user."""
-    label: builtins.str
+    label: _builtins.str
     """A label for people, at most 128 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def secret(self) -> global___Secret:
+    @_builtins.property
+    def secret(self) -> Global___Secret:
         """The token. Required."""
 
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """How long it is valid, from 1 second to 10 years. Default: 90 days."""
 
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        secret: global___Secret | None = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        label: builtins.str = ...,
-        request_id: builtins.str = ...,
+        user: _builtins.str = ...,
+        secret: Global___Secret | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        label: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["secret", b"secret", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["label", b"label", "request_id", b"request_id", "secret", b"secret", "ttl", b"ttl", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["secret", b"secret", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["label", b"label", "request_id", b"request_id", "secret", b"secret", "ttl", b"ttl", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTokenRequest = CreateTokenRequest
+Global___CreateTokenRequest: _TypeAlias = CreateTokenRequest  # noqa: Y015
 
-@typing.final
-class CreateTokenResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateTokenResponse(_message.Message):
     """The response of CreateToken."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKEN_FIELD_NUMBER: builtins.int
-    @property
-    def token(self) -> global___Token:
+    TOKEN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def token(self) -> Global___Token:
         """The token."""
 
     def __init__(
         self,
         *,
-        token: global___Token | None = ...,
+        token: Global___Token | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["token", b"token"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTokenResponse = CreateTokenResponse
+Global___CreateTokenResponse: _TypeAlias = CreateTokenResponse  # noqa: Y015
 
-@typing.final
-class RevokeTokenRequest(google.protobuf.message.Message):
+@_typing.final
+class RevokeTokenRequest(_message.Message):
     """The request of RevokeToken."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    TOKEN_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user."""
-    token_id: builtins.int
+    token_id: _builtins.int
     """The token."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        token_id: builtins.int = ...,
-        request_id: builtins.str = ...,
+        user: _builtins.str = ...,
+        token_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "token_id", b"token_id", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "token_id", b"token_id", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeTokenRequest = RevokeTokenRequest
+Global___RevokeTokenRequest: _TypeAlias = RevokeTokenRequest  # noqa: Y015
 
-@typing.final
-class RevokeTokenResponse(google.protobuf.message.Message):
+@_typing.final
+class RevokeTokenResponse(_message.Message):
     """The response of RevokeToken."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeTokenResponse = RevokeTokenResponse
+Global___RevokeTokenResponse: _TypeAlias = RevokeTokenResponse  # noqa: Y015
 
-@typing.final
-class CreateRoleRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateRoleRequest(_message.Message):
     """The request of CreateRole."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    GRANTS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    GRANTS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def grants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Its grants."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        grants: collections.abc.Iterable[global___Grant] | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        grants: _abc.Iterable[Global___Grant] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["grants", b"grants", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateRoleRequest = CreateRoleRequest
+Global___CreateRoleRequest: _TypeAlias = CreateRoleRequest  # noqa: Y015
 
-@typing.final
-class CreateRoleResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateRoleResponse(_message.Message):
     """The response of CreateRole."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLE_FIELD_NUMBER: builtins.int
-    @property
-    def role(self) -> global___Role:
+    ROLE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def role(self) -> Global___Role:
         """The role."""
 
     def __init__(
         self,
         *,
-        role: global___Role | None = ...,
+        role: Global___Role | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["role", b"role"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["role", b"role"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["role", b"role"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateRoleResponse = CreateRoleResponse
+Global___CreateRoleResponse: _TypeAlias = CreateRoleResponse  # noqa: Y015
 
-@typing.final
-class UpdateRoleRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateRoleRequest(_message.Message):
     """The request of UpdateRole. Removals come first."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ADD_GRANTS_FIELD_NUMBER: builtins.int
-    REMOVE_GRANTS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ADD_GRANTS_FIELD_NUMBER: _builtins.int
+    REMOVE_GRANTS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def add_grants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def add_grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Grants to add."""
 
-    @property
-    def remove_grants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def remove_grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Grants to remove. NOT_FOUND (AUTH_OBJECT_NOT_FOUND) if it lacks one."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        add_grants: collections.abc.Iterable[global___Grant] | None = ...,
-        remove_grants: collections.abc.Iterable[global___Grant] | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        add_grants: _abc.Iterable[Global___Grant] | None = ...,
+        remove_grants: _abc.Iterable[Global___Grant] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["add_grants", b"add_grants", "name", b"name", "remove_grants", b"remove_grants", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_grants", b"add_grants", "name", b"name", "remove_grants", b"remove_grants", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateRoleRequest = UpdateRoleRequest
+Global___UpdateRoleRequest: _TypeAlias = UpdateRoleRequest  # noqa: Y015
 
-@typing.final
-class UpdateRoleResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateRoleResponse(_message.Message):
     """The response of UpdateRole."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLE_FIELD_NUMBER: builtins.int
-    @property
-    def role(self) -> global___Role:
+    ROLE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def role(self) -> Global___Role:
         """The role after the change."""
 
     def __init__(
         self,
         *,
-        role: global___Role | None = ...,
+        role: Global___Role | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["role", b"role"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["role", b"role"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["role", b"role"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateRoleResponse = UpdateRoleResponse
+Global___UpdateRoleResponse: _TypeAlias = UpdateRoleResponse  # noqa: Y015
 
-@typing.final
-class DeleteRoleRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRoleRequest(_message.Message):
     """The request of DeleteRole."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleRequest = DeleteRoleRequest
+Global___DeleteRoleRequest: _TypeAlias = DeleteRoleRequest  # noqa: Y015
 
-@typing.final
-class DeleteRoleResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteRoleResponse(_message.Message):
     """The response of DeleteRole."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleResponse = DeleteRoleResponse
+Global___DeleteRoleResponse: _TypeAlias = DeleteRoleResponse  # noqa: Y015
 
-@typing.final
-class ListRolesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRolesRequest(_message.Message):
     """The request of ListRoles."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Only names with this prefix."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most roles in the page; the default and the limit are 1,000. A page also ends after 1 MiB."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRolesRequest = ListRolesRequest
+Global___ListRolesRequest: _TypeAlias = ListRolesRequest  # noqa: Y015
 
-@typing.final
-class ListRolesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListRolesResponse(_message.Message):
     """The response of ListRoles."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ROLES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Role]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Role]:
         """The roles."""
 
     def __init__(
         self,
         *,
-        roles: collections.abc.Iterable[global___Role] | None = ...,
-        next_page_token: builtins.str = ...,
+        roles: _abc.Iterable[Global___Role] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRolesResponse = ListRolesResponse
+Global___ListRolesResponse: _TypeAlias = ListRolesResponse  # noqa: Y015
 
-@typing.final
-class CreateNamespaceRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateNamespaceRequest(_message.Message):
     """The request of CreateNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    QUOTAS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def quotas(self) -> global___Quotas:
+    @_builtins.property
+    def quotas(self) -> Global___Quotas:
         """Its quotas; absent ones get their defaults."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        quotas: global___Quotas | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        quotas: Global___Quotas | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["quotas", b"quotas"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "quotas", b"quotas", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "quotas", b"quotas", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateNamespaceRequest = CreateNamespaceRequest
+Global___CreateNamespaceRequest: _TypeAlias = CreateNamespaceRequest  # noqa: Y015
 
-@typing.final
-class CreateNamespaceResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateNamespaceResponse(_message.Message):
     """The response of CreateNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    @property
-    def namespace(self) -> global___Namespace:
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def namespace(self) -> Global___Namespace:
         """The namespace."""
 
     def __init__(
         self,
         *,
-        namespace: global___Namespace | None = ...,
+        namespace: Global___Namespace | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["namespace", b"namespace"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateNamespaceResponse = CreateNamespaceResponse
+Global___CreateNamespaceResponse: _TypeAlias = CreateNamespaceResponse  # noqa: Y015
 
-@typing.final
-class UpdateNamespaceRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateNamespaceRequest(_message.Message):
     """The request of UpdateNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    QUOTAS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def quotas(self) -> global___Quotas:
+    @_builtins.property
+    def quotas(self) -> Global___Quotas:
         """The quotas that change. One below the usage refuses only further growth."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        quotas: global___Quotas | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        quotas: Global___Quotas | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["quotas", b"quotas"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "quotas", b"quotas", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "quotas", b"quotas", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateNamespaceRequest = UpdateNamespaceRequest
+Global___UpdateNamespaceRequest: _TypeAlias = UpdateNamespaceRequest  # noqa: Y015
 
-@typing.final
-class UpdateNamespaceResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateNamespaceResponse(_message.Message):
     """The response of UpdateNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    @property
-    def namespace(self) -> global___Namespace:
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def namespace(self) -> Global___Namespace:
         """The namespace after the change."""
 
     def __init__(
         self,
         *,
-        namespace: global___Namespace | None = ...,
+        namespace: Global___Namespace | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["namespace", b"namespace"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateNamespaceResponse = UpdateNamespaceResponse
+Global___UpdateNamespaceResponse: _TypeAlias = UpdateNamespaceResponse  # noqa: Y015
 
-@typing.final
-class DeleteNamespaceRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteNamespaceRequest(_message.Message):
     """The request of DeleteNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteNamespaceRequest = DeleteNamespaceRequest
+Global___DeleteNamespaceRequest: _TypeAlias = DeleteNamespaceRequest  # noqa: Y015
 
-@typing.final
-class DeleteNamespaceResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteNamespaceResponse(_message.Message):
     """The response of DeleteNamespace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteNamespaceResponse = DeleteNamespaceResponse
+Global___DeleteNamespaceResponse: _TypeAlias = DeleteNamespaceResponse  # noqa: Y015
 
-@typing.final
-class ListNamespacesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListNamespacesRequest(_message.Message):
     """The request of ListNamespaces."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Only names with this prefix."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most namespaces in the page; the default and the limit are 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListNamespacesRequest = ListNamespacesRequest
+Global___ListNamespacesRequest: _TypeAlias = ListNamespacesRequest  # noqa: Y015
 
-@typing.final
-class ListNamespacesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListNamespacesResponse(_message.Message):
     """The response of ListNamespaces."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    NAMESPACES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def namespaces(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Namespace]:
+    @_builtins.property
+    def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___Namespace]:
         """The namespaces."""
 
     def __init__(
         self,
         *,
-        namespaces: collections.abc.Iterable[global___Namespace] | None = ...,
-        next_page_token: builtins.str = ...,
+        namespaces: _abc.Iterable[Global___Namespace] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespaces", b"namespaces", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespaces", b"namespaces", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListNamespacesResponse = ListNamespacesResponse
+Global___ListNamespacesResponse: _TypeAlias = ListNamespacesResponse  # noqa: Y015
 
-@typing.final
-class Issuer(google.protobuf.message.Message):
+@_typing.final
+class Issuer(_message.Message):
     """A service that signs JWTs, such as Kubernetes or an OpenID provider. A cluster has at most 32."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    URL_FIELD_NUMBER: builtins.int
-    AUDIENCES_FIELD_NUMBER: builtins.int
-    JWKS_URL_FIELD_NUMBER: builtins.int
-    CA_FIELD_NUMBER: builtins.int
-    SUBJECT_CLAIM_FIELD_NUMBER: builtins.int
-    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
-    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
-    KEYS_GIVEN_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    KEYS_TIME_FIELD_NUMBER: builtins.int
-    REFRESHING_FIELD_NUMBER: builtins.int
-    REFRESH_ERROR_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    AUDIENCES_FIELD_NUMBER: _builtins.int
+    JWKS_URL_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
+    SUBJECT_CLAIM_FIELD_NUMBER: _builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: _builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: _builtins.int
+    KEYS_GIVEN_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    KEYS_TIME_FIELD_NUMBER: _builtins.int
+    REFRESHING_FIELD_NUMBER: _builtins.int
+    REFRESH_ERROR_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name in this cluster: 1 to 63 lower-case letters, digits and `-`."""
-    url: builtins.str
+    url: _builtins.str
     """The claim `iss` of its tokens, exactly. Without `jwks_url` and given keys, the keys are found
     through `URL/.well-known/openid-configuration`.
     """
-    jwks_url: builtins.str
+    jwks_url: _builtins.str
     """The address of its keys, if discovery is not used: `https`, or `http` on loopback."""
-    ca: builtins.str
+    ca: _builtins.str
     """The CAs of its addresses in PEM, at most 32 KiB; empty for those of each node's system."""
-    subject_claim: builtins.str
+    subject_claim: _builtins.str
     """The claim that identifies a caller. Dots lead into objects."""
-    groups_claim: builtins.str
+    groups_claim: _builtins.str
     """The claim with a caller's groups, such as `realm_access.roles`: a text, or a list of texts."""
-    keys_given: builtins.bool
+    keys_given: _builtins.bool
     """Whether an administrator has given the keys, so that they are never fetched."""
-    refreshing: builtins.bool
+    refreshing: _builtins.bool
     """Whether the first fetch since its creation or last change has yet to finish."""
-    refresh_error: builtins.str
+    refresh_error: _builtins.str
     """Why the last fetch has failed; empty if it has not. The earlier keys stay valid."""
-    @property
-    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def audiences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The claim `aud` must have one of these: 1 to 8."""
 
-    @property
-    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def refresh_interval(self) -> _duration_pb2.Duration:
         """How often the leader fetches the keys."""
 
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PublicKey]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublicKey]:
         """Its keys, at most 64."""
 
-    @property
-    def keys_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def keys_time(self) -> _timestamp_pb2.Timestamp:
         """When the keys last changed; absent without keys."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        url: builtins.str = ...,
-        audiences: collections.abc.Iterable[builtins.str] | None = ...,
-        jwks_url: builtins.str = ...,
-        ca: builtins.str = ...,
-        subject_claim: builtins.str = ...,
-        groups_claim: builtins.str = ...,
-        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
-        keys_given: builtins.bool = ...,
-        keys: collections.abc.Iterable[global___PublicKey] | None = ...,
-        keys_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        refreshing: builtins.bool = ...,
-        refresh_error: builtins.str = ...,
+        name: _builtins.str = ...,
+        url: _builtins.str = ...,
+        audiences: _abc.Iterable[_builtins.str] | None = ...,
+        jwks_url: _builtins.str = ...,
+        ca: _builtins.str = ...,
+        subject_claim: _builtins.str = ...,
+        groups_claim: _builtins.str = ...,
+        refresh_interval: _duration_pb2.Duration | None = ...,
+        keys_given: _builtins.bool = ...,
+        keys: _abc.Iterable[Global___PublicKey] | None = ...,
+        keys_time: _timestamp_pb2.Timestamp | None = ...,
+        refreshing: _builtins.bool = ...,
+        refresh_error: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["keys_time", b"keys_time", "refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks_url", b"jwks_url", "keys", b"keys", "keys_given", b"keys_given", "keys_time", b"keys_time", "name", b"name", "refresh_error", b"refresh_error", "refresh_interval", b"refresh_interval", "refreshing", b"refreshing", "subject_claim", b"subject_claim", "url", b"url"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["keys_time", b"keys_time", "refresh_interval", b"refresh_interval"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks_url", b"jwks_url", "keys", b"keys", "keys_given", b"keys_given", "keys_time", b"keys_time", "name", b"name", "refresh_error", b"refresh_error", "refresh_interval", b"refresh_interval", "refreshing", b"refreshing", "subject_claim", b"subject_claim", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Issuer = Issuer
+Global___Issuer: _TypeAlias = Issuer  # noqa: Y015
 
-@typing.final
-class PublicKey(google.protobuf.message.Message):
+@_typing.final
+class PublicKey(_message.Message):
     """A key that verifies the signatures of an issuer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_ID_FIELD_NUMBER: builtins.int
-    KEY_TYPE_FIELD_NUMBER: builtins.int
-    ALGORITHM_FIELD_NUMBER: builtins.int
-    MATERIAL_FIELD_NUMBER: builtins.int
-    EXPONENT_FIELD_NUMBER: builtins.int
-    FINGERPRINT_FIELD_NUMBER: builtins.int
-    key_id: builtins.str
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    KEY_TYPE_FIELD_NUMBER: _builtins.int
+    ALGORITHM_FIELD_NUMBER: _builtins.int
+    MATERIAL_FIELD_NUMBER: _builtins.int
+    EXPONENT_FIELD_NUMBER: _builtins.int
+    FINGERPRINT_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
     """Its `kid`; may be empty."""
-    key_type: builtins.str
+    key_type: _builtins.str
     """`RSA`, `P-256`, `P-384` or `Ed25519`."""
-    algorithm: builtins.str
+    algorithm: _builtins.str
     """The only algorithm that it is used with, such as `RS256`; empty for all that fit its type."""
-    material: builtins.bytes
+    material: _builtins.bytes
     """The modulus of an RSA key, or else the point on the curve."""
-    exponent: builtins.bytes
+    exponent: _builtins.bytes
     """The exponent of an RSA key."""
-    fingerprint: builtins.int
+    fingerprint: _builtins.int
     """A hash of the other fields."""
     def __init__(
         self,
         *,
-        key_id: builtins.str = ...,
-        key_type: builtins.str = ...,
-        algorithm: builtins.str = ...,
-        material: builtins.bytes = ...,
-        exponent: builtins.bytes = ...,
-        fingerprint: builtins.int = ...,
+        key_id: _builtins.str = ...,
+        key_type: _builtins.str = ...,
+        algorithm: _builtins.str = ...,
+        material: _builtins.bytes = ...,
+        exponent: _builtins.bytes = ...,
+        fingerprint: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["algorithm", b"algorithm", "exponent", b"exponent", "fingerprint", b"fingerprint", "key_id", b"key_id", "key_type", b"key_type", "material", b"material"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "exponent", b"exponent", "fingerprint", b"fingerprint", "key_id", b"key_id", "key_type", b"key_type", "material", b"material"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublicKey = PublicKey
+Global___PublicKey: _TypeAlias = PublicKey  # noqa: Y015
 
-@typing.final
-class Binding(google.protobuf.message.Message):
+@_typing.final
+class Binding(_message.Message):
     """Gives tokens of an issuer the roles of a user, or roles. A token has those of all its bindings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ISSUER_FIELD_NUMBER: builtins.int
-    MATCH_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    issuer: builtins.str
+    ISSUER_FIELD_NUMBER: _builtins.int
+    MATCH_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
     """The issuer's name."""
-    match: global___Match.ValueType
+    match: Global___Match.ValueType
     """What `name` is. Required."""
-    name: builtins.str
+    name: _builtins.str
     """The subject, prefix or group, at most 512 bytes."""
-    user: builtins.str
+    user: _builtins.str
     """The user; empty if there are `roles`. Deleting the user deletes the binding."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The roles, at most 32; empty if there is a `user`."""
 
     def __init__(
         self,
         *,
-        issuer: builtins.str = ...,
-        match: global___Match.ValueType = ...,
-        name: builtins.str = ...,
-        user: builtins.str = ...,
-        roles: collections.abc.Iterable[builtins.str] | None = ...,
+        issuer: _builtins.str = ...,
+        match: Global___Match.ValueType = ...,
+        name: _builtins.str = ...,
+        user: _builtins.str = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "roles", b"roles", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "roles", b"roles", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Binding = Binding
+Global___Binding: _TypeAlias = Binding  # noqa: Y015
 
-@typing.final
-class Subject(google.protobuf.message.Message):
+@_typing.final
+class Subject(_message.Message):
     """What identifies a caller with a JWT."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ISSUER_FIELD_NUMBER: builtins.int
-    SUBJECT_FIELD_NUMBER: builtins.int
-    EXPIRE_TIME_FIELD_NUMBER: builtins.int
-    issuer: builtins.str
+    ISSUER_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
     """The issuer's name."""
-    subject: builtins.str
+    subject: _builtins.str
     """The value of the issuer's `subject_claim`."""
-    @property
-    def expire_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def expire_time(self) -> _timestamp_pb2.Timestamp:
         """When the token expires."""
 
     def __init__(
         self,
         *,
-        issuer: builtins.str = ...,
-        subject: builtins.str = ...,
-        expire_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        issuer: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        expire_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["expire_time", b"expire_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expire_time", b"expire_time", "issuer", b"issuer", "subject", b"subject"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expire_time", b"expire_time", "issuer", b"issuer", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Subject = Subject
+Global___Subject: _TypeAlias = Subject  # noqa: Y015
 
-@typing.final
-class CreateIssuerRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateIssuerRequest(_message.Message):
     """The request of CreateIssuer. `Issuer` describes the fields."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    URL_FIELD_NUMBER: builtins.int
-    AUDIENCES_FIELD_NUMBER: builtins.int
-    JWKS_URL_FIELD_NUMBER: builtins.int
-    JWKS_FIELD_NUMBER: builtins.int
-    CA_FIELD_NUMBER: builtins.int
-    SUBJECT_CLAIM_FIELD_NUMBER: builtins.int
-    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
-    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    AUDIENCES_FIELD_NUMBER: _builtins.int
+    JWKS_URL_FIELD_NUMBER: _builtins.int
+    JWKS_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
+    SUBJECT_CLAIM_FIELD_NUMBER: _builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: _builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name. Required."""
-    url: builtins.str
+    url: _builtins.str
     """The claim `iss` of its tokens. Required."""
-    jwks_url: builtins.str
+    jwks_url: _builtins.str
     """The address of its keys."""
-    jwks: builtins.str
+    jwks: _builtins.str
     """Its public keys as a JSON Web Key Set, for an issuer that nodes cannot reach. Excludes `jwks_url`."""
-    ca: builtins.str
+    ca: _builtins.str
     """The CAs of its addresses."""
-    subject_claim: builtins.str
+    subject_claim: _builtins.str
     """Default: `sub`."""
-    groups_claim: builtins.str
+    groups_claim: _builtins.str
     """Default: `groups`."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def audiences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The audiences. Required."""
 
-    @property
-    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def refresh_interval(self) -> _duration_pb2.Duration:
         """From 1 second to 1 day. Default: 5 minutes."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        url: builtins.str = ...,
-        audiences: collections.abc.Iterable[builtins.str] | None = ...,
-        jwks_url: builtins.str = ...,
-        jwks: builtins.str = ...,
-        ca: builtins.str = ...,
-        subject_claim: builtins.str = ...,
-        groups_claim: builtins.str = ...,
-        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        url: _builtins.str = ...,
+        audiences: _abc.Iterable[_builtins.str] | None = ...,
+        jwks_url: _builtins.str = ...,
+        jwks: _builtins.str = ...,
+        ca: _builtins.str = ...,
+        subject_claim: _builtins.str = ...,
+        groups_claim: _builtins.str = ...,
+        refresh_interval: _duration_pb2.Duration | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id", "subject_claim", b"subject_claim", "url", b"url"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["refresh_interval", b"refresh_interval"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id", "subject_claim", b"subject_claim", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateIssuerRequest = CreateIssuerRequest
+Global___CreateIssuerRequest: _TypeAlias = CreateIssuerRequest  # noqa: Y015
 
-@typing.final
-class CreateIssuerResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateIssuerResponse(_message.Message):
     """The response of CreateIssuer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateIssuerResponse = CreateIssuerResponse
+Global___CreateIssuerResponse: _TypeAlias = CreateIssuerResponse  # noqa: Y015
 
-@typing.final
-class UpdateIssuerRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateIssuerRequest(_message.Message):
     """The request of UpdateIssuer. Absent fields stay. The URL and the subject's claim cannot change,
     because they decide who owns a session.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    AUDIENCES_FIELD_NUMBER: builtins.int
-    JWKS_URL_FIELD_NUMBER: builtins.int
-    JWKS_FIELD_NUMBER: builtins.int
-    CA_FIELD_NUMBER: builtins.int
-    GROUPS_CLAIM_FIELD_NUMBER: builtins.int
-    REFRESH_INTERVAL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    AUDIENCES_FIELD_NUMBER: _builtins.int
+    JWKS_URL_FIELD_NUMBER: _builtins.int
+    JWKS_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
+    GROUPS_CLAIM_FIELD_NUMBER: _builtins.int
+    REFRESH_INTERVAL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    jwks_url: builtins.str
+    jwks_url: _builtins.str
     """Fetches the keys from this address from now on; if it is empty, through discovery."""
-    jwks: builtins.str
+    jwks: _builtins.str
     """Replaces the keys, which are no longer fetched. Excludes `jwks_url`."""
-    ca: builtins.str
+    ca: _builtins.str
     """The CAs; empty for those of the system."""
-    groups_claim: builtins.str
+    groups_claim: _builtins.str
     """The claim with the groups, unless it is empty."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def audiences(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def audiences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces the audiences, unless it is empty."""
 
-    @property
-    def refresh_interval(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def refresh_interval(self) -> _duration_pb2.Duration:
         """How often the keys are fetched."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        audiences: collections.abc.Iterable[builtins.str] | None = ...,
-        jwks_url: builtins.str | None = ...,
-        jwks: builtins.str = ...,
-        ca: builtins.str | None = ...,
-        groups_claim: builtins.str = ...,
-        refresh_interval: google.protobuf.duration_pb2.Duration | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        audiences: _abc.Iterable[_builtins.str] | None = ...,
+        jwks_url: _builtins.str | None = ...,
+        jwks: _builtins.str = ...,
+        ca: _builtins.str | None = ...,
+        groups_claim: _builtins.str = ...,
+        refresh_interval: _duration_pb2.Duration | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "ca", b"ca", "jwks_url", b"jwks_url", "refresh_interval", b"refresh_interval"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ca", b"_ca"]) -> typing.Literal["ca"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_jwks_url", b"_jwks_url"]) -> typing.Literal["jwks_url"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "ca", b"ca", "jwks_url", b"jwks_url", "refresh_interval", b"refresh_interval"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ca", b"_ca", "_jwks_url", b"_jwks_url", "audiences", b"audiences", "ca", b"ca", "groups_claim", b"groups_claim", "jwks", b"jwks", "jwks_url", b"jwks_url", "name", b"name", "refresh_interval", b"refresh_interval", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__ca: _TypeAlias = _typing.Literal["ca"]  # noqa: Y015
+    _WhichOneofArgType__ca: _TypeAlias = _typing.Literal["_ca", b"_ca"]  # noqa: Y015
+    _WhichOneofReturnType__jwks_url: _TypeAlias = _typing.Literal["jwks_url"]  # noqa: Y015
+    _WhichOneofArgType__jwks_url: _TypeAlias = _typing.Literal["_jwks_url", b"_jwks_url"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ca) -> _WhichOneofReturnType__ca | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__jwks_url) -> _WhichOneofReturnType__jwks_url | None: ...
 
-global___UpdateIssuerRequest = UpdateIssuerRequest
+Global___UpdateIssuerRequest: _TypeAlias = UpdateIssuerRequest  # noqa: Y015
 
-@typing.final
-class UpdateIssuerResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateIssuerResponse(_message.Message):
     """The response of UpdateIssuer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateIssuerResponse = UpdateIssuerResponse
+Global___UpdateIssuerResponse: _TypeAlias = UpdateIssuerResponse  # noqa: Y015
 
-@typing.final
-class DeleteIssuerRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteIssuerRequest(_message.Message):
     """The request of DeleteIssuer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteIssuerRequest = DeleteIssuerRequest
+Global___DeleteIssuerRequest: _TypeAlias = DeleteIssuerRequest  # noqa: Y015
 
-@typing.final
-class DeleteIssuerResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteIssuerResponse(_message.Message):
     """The response of DeleteIssuer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteIssuerResponse = DeleteIssuerResponse
+Global___DeleteIssuerResponse: _TypeAlias = DeleteIssuerResponse  # noqa: Y015
 
-@typing.final
-class ListIssuersRequest(google.protobuf.message.Message):
+@_typing.final
+class ListIssuersRequest(_message.Message):
     """The request of ListIssuers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Only names with this prefix."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most issuers in the page; by default all. A page also ends after 1 MiB."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListIssuersRequest = ListIssuersRequest
+Global___ListIssuersRequest: _TypeAlias = ListIssuersRequest  # noqa: Y015
 
-@typing.final
-class ListIssuersResponse(google.protobuf.message.Message):
+@_typing.final
+class ListIssuersResponse(_message.Message):
     """The response of ListIssuers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ISSUERS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ISSUERS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def issuers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Issuer]:
+    @_builtins.property
+    def issuers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Issuer]:
         """The issuers."""
 
     def __init__(
         self,
         *,
-        issuers: collections.abc.Iterable[global___Issuer] | None = ...,
-        next_page_token: builtins.str = ...,
+        issuers: _abc.Iterable[Global___Issuer] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["issuers", b"issuers", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issuers", b"issuers", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListIssuersResponse = ListIssuersResponse
+Global___ListIssuersResponse: _TypeAlias = ListIssuersResponse  # noqa: Y015
 
-@typing.final
-class SetBindingRequest(google.protobuf.message.Message):
+@_typing.final
+class SetBindingRequest(_message.Message):
     """The request of SetBinding."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BINDING_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    BINDING_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes a retry safe."""
-    @property
-    def binding(self) -> global___Binding:
+    @_builtins.property
+    def binding(self) -> Global___Binding:
         """The binding. Its issuer, and its user or roles, must exist."""
 
     def __init__(
         self,
         *,
-        binding: global___Binding | None = ...,
-        request_id: builtins.str = ...,
+        binding: Global___Binding | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["binding", b"binding"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["binding", b"binding", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetBindingRequest = SetBindingRequest
+Global___SetBindingRequest: _TypeAlias = SetBindingRequest  # noqa: Y015
 
-@typing.final
-class SetBindingResponse(google.protobuf.message.Message):
+@_typing.final
+class SetBindingResponse(_message.Message):
     """The response of SetBinding."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BINDING_FIELD_NUMBER: builtins.int
-    @property
-    def binding(self) -> global___Binding:
+    BINDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def binding(self) -> Global___Binding:
         """The binding."""
 
     def __init__(
         self,
         *,
-        binding: global___Binding | None = ...,
+        binding: Global___Binding | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["binding", b"binding"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["binding", b"binding"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetBindingResponse = SetBindingResponse
+Global___SetBindingResponse: _TypeAlias = SetBindingResponse  # noqa: Y015
 
-@typing.final
-class DeleteBindingRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteBindingRequest(_message.Message):
     """The request of DeleteBinding."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ISSUER_FIELD_NUMBER: builtins.int
-    MATCH_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    issuer: builtins.str
+    ISSUER_FIELD_NUMBER: _builtins.int
+    MATCH_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
     """The issuer's name."""
-    match: global___Match.ValueType
+    match: Global___Match.ValueType
     """What `name` is."""
-    name: builtins.str
+    name: _builtins.str
     """The subject, prefix or group."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes a retry safe."""
     def __init__(
         self,
         *,
-        issuer: builtins.str = ...,
-        match: global___Match.ValueType = ...,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        issuer: _builtins.str = ...,
+        match: Global___Match.ValueType = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issuer", b"issuer", "match", b"match", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteBindingRequest = DeleteBindingRequest
+Global___DeleteBindingRequest: _TypeAlias = DeleteBindingRequest  # noqa: Y015
 
-@typing.final
-class DeleteBindingResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteBindingResponse(_message.Message):
     """The response of DeleteBinding."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteBindingResponse = DeleteBindingResponse
+Global___DeleteBindingResponse: _TypeAlias = DeleteBindingResponse  # noqa: Y015
 
-@typing.final
-class ListBindingsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListBindingsRequest(_message.Message):
     """The request of ListBindings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ISSUER_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    issuer: builtins.str
+    ISSUER_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.str
     """The issuer's name. Required."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most bindings in the page; the default and the limit are 1,000. A page also ends after 1 MiB."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Accepts this node's state without a check that it is current."""
     def __init__(
         self,
         *,
-        issuer: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        issuer: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["issuer", b"issuer", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["issuer", b"issuer", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListBindingsRequest = ListBindingsRequest
+Global___ListBindingsRequest: _TypeAlias = ListBindingsRequest  # noqa: Y015
 
-@typing.final
-class ListBindingsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListBindingsResponse(_message.Message):
     """The response of ListBindings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BINDINGS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    BINDINGS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def bindings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Binding]:
+    @_builtins.property
+    def bindings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Binding]:
         """The bindings."""
 
     def __init__(
         self,
         *,
-        bindings: collections.abc.Iterable[global___Binding] | None = ...,
-        next_page_token: builtins.str = ...,
+        bindings: _abc.Iterable[Global___Binding] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bindings", b"bindings", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListBindingsResponse = ListBindingsResponse
+Global___ListBindingsResponse: _TypeAlias = ListBindingsResponse  # noqa: Y015

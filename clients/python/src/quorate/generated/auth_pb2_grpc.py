@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import auth_pb2 as quorate_dot_auth_dot_v1_dot_auth__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/auth/v1/auth_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/auth/v1/auth_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class AuthServiceStub(object):
+class AuthServiceStub:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
@@ -171,7 +171,7 @@ class AuthServiceStub(object):
                 _registered_method=True)
 
 
-class AuthServiceServicer(object):
+class AuthServiceServicer:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
@@ -504,7 +504,7 @@ def add_AuthServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AuthService(object):
+class AuthService:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 

@@ -3,19 +3,28 @@
 isort:skip_file
 Users, roles, tokens and namespaces."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.auth_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import auth_pb2 as _auth_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class AuthServiceStub:
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
@@ -30,175 +39,80 @@ class AuthServiceStub:
     only the grants that it has itself.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Init: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.InitRequest,
-        quorate.generated.auth_pb2.InitResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> AuthServiceAsyncStub: ...
+    Init: _grpc.UnaryUnaryMultiCallable[_auth_pb2.InitRequest, _auth_pb2.InitResponse]
     """Creates the user `admin` with the role `admin` and a first token. Any caller may, once.
     ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if an earlier call had another secret.
     """
-
-    SetMode: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.SetModeRequest,
-        quorate.generated.auth_pb2.SetModeResponse,
-    ]
+    SetMode: _grpc.UnaryUnaryMultiCallable[_auth_pb2.SetModeRequest, _auth_pb2.SetModeResponse]
     """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
     set `common_names`.
     """
-
-    Status: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.StatusRequest,
-        quorate.generated.auth_pb2.StatusResponse,
-    ]
+    Status: _grpc.UnaryUnaryMultiCallable[_auth_pb2.StatusRequest, _auth_pb2.StatusResponse]
     """Returns the mode, and the user of the caller's credential."""
-
-    Can: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CanRequest,
-        quorate.generated.auth_pb2.CanResponse,
-    ]
+    Can: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CanRequest, _auth_pb2.CanResponse]
     """Tells whether a user's grants allow an access, and which grant does."""
-
-    CreateUser: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateUserRequest,
-        quorate.generated.auth_pb2.CreateUserResponse,
-    ]
+    CreateUser: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CreateUserRequest, _auth_pb2.CreateUserResponse]
     """Creates a user. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
-
-    UpdateUser: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateUserRequest,
-        quorate.generated.auth_pb2.UpdateUserResponse,
-    ]
+    UpdateUser: _grpc.UnaryUnaryMultiCallable[_auth_pb2.UpdateUserRequest, _auth_pb2.UpdateUserResponse]
     """Changes the roles and identities of a user. FAILED_PRECONDITION (LAST_ADMINISTRATOR) if no user
     with the role `admin` and a valid credential would remain; likewise DeleteUser and RevokeToken.
     """
-
-    DeleteUser: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteUserRequest,
-        quorate.generated.auth_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _grpc.UnaryUnaryMultiCallable[_auth_pb2.DeleteUserRequest, _auth_pb2.DeleteUserResponse]
     """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
-
-    ListUsers: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListUsersRequest,
-        quorate.generated.auth_pb2.ListUsersResponse,
-    ]
+    ListUsers: _grpc.UnaryUnaryMultiCallable[_auth_pb2.ListUsersRequest, _auth_pb2.ListUsersResponse]
     """Lists the users that the caller manages, ordered by name."""
-
-    CreateToken: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateTokenRequest,
-        quorate.generated.auth_pb2.CreateTokenResponse,
-    ]
+    CreateToken: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CreateTokenRequest, _auth_pb2.CreateTokenResponse]
     """Adds a token to a user, and removes the user's expired tokens."""
-
-    RevokeToken: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.RevokeTokenRequest,
-        quorate.generated.auth_pb2.RevokeTokenResponse,
-    ]
+    RevokeToken: _grpc.UnaryUnaryMultiCallable[_auth_pb2.RevokeTokenRequest, _auth_pb2.RevokeTokenResponse]
     """Removes a token. Its open streams and waiting calls end."""
-
-    CreateRole: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateRoleRequest,
-        quorate.generated.auth_pb2.CreateRoleResponse,
-    ]
+    CreateRole: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CreateRoleRequest, _auth_pb2.CreateRoleResponse]
     """Creates a role. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
-
-    UpdateRole: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateRoleRequest,
-        quorate.generated.auth_pb2.UpdateRoleResponse,
-    ]
+    UpdateRole: _grpc.UnaryUnaryMultiCallable[_auth_pb2.UpdateRoleRequest, _auth_pb2.UpdateRoleResponse]
     """Changes the grants of a role. The role `admin` cannot be changed."""
-
-    DeleteRole: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteRoleRequest,
-        quorate.generated.auth_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _grpc.UnaryUnaryMultiCallable[_auth_pb2.DeleteRoleRequest, _auth_pb2.DeleteRoleResponse]
     """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
-
-    ListRoles: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListRolesRequest,
-        quorate.generated.auth_pb2.ListRolesResponse,
-    ]
+    ListRoles: _grpc.UnaryUnaryMultiCallable[_auth_pb2.ListRolesRequest, _auth_pb2.ListRolesResponse]
     """Lists the roles that the caller manages, ordered by name."""
-
-    CreateNamespace: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateNamespaceRequest,
-        quorate.generated.auth_pb2.CreateNamespaceResponse,
-    ]
+    CreateNamespace: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CreateNamespaceRequest, _auth_pb2.CreateNamespaceResponse]
     """Creates the namespace NAME, which is the prefix `NAME/` in all kinds, with the roles
     `NAME/reader`, `NAME/writer` and `NAME/admin`. Needs an administrator.
     """
-
-    UpdateNamespace: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateNamespaceRequest,
-        quorate.generated.auth_pb2.UpdateNamespaceResponse,
-    ]
+    UpdateNamespace: _grpc.UnaryUnaryMultiCallable[_auth_pb2.UpdateNamespaceRequest, _auth_pb2.UpdateNamespaceResponse]
     """Changes quotas. Needs an administrator."""
-
-    DeleteNamespace: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteNamespaceRequest,
-        quorate.generated.auth_pb2.DeleteNamespaceResponse,
-    ]
+    DeleteNamespace: _grpc.UnaryUnaryMultiCallable[_auth_pb2.DeleteNamespaceRequest, _auth_pb2.DeleteNamespaceResponse]
     """Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
     groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
     """
-
-    ListNamespaces: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListNamespacesRequest,
-        quorate.generated.auth_pb2.ListNamespacesResponse,
-    ]
+    ListNamespaces: _grpc.UnaryUnaryMultiCallable[_auth_pb2.ListNamespacesRequest, _auth_pb2.ListNamespacesResponse]
     """Lists namespaces with their usage: all for an administrator, otherwise those that the caller
     manages or belongs to.
     """
-
-    CreateIssuer: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateIssuerRequest,
-        quorate.generated.auth_pb2.CreateIssuerResponse,
-    ]
+    CreateIssuer: _grpc.UnaryUnaryMultiCallable[_auth_pb2.CreateIssuerRequest, _auth_pb2.CreateIssuerResponse]
     """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
     `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
     administrator, like all calls on issuers and bindings.
     """
-
-    UpdateIssuer: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateIssuerRequest,
-        quorate.generated.auth_pb2.UpdateIssuerResponse,
-    ]
+    UpdateIssuer: _grpc.UnaryUnaryMultiCallable[_auth_pb2.UpdateIssuerRequest, _auth_pb2.UpdateIssuerResponse]
     """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
-
-    DeleteIssuer: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteIssuerRequest,
-        quorate.generated.auth_pb2.DeleteIssuerResponse,
-    ]
+    DeleteIssuer: _grpc.UnaryUnaryMultiCallable[_auth_pb2.DeleteIssuerRequest, _auth_pb2.DeleteIssuerResponse]
     """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
-
-    ListIssuers: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListIssuersRequest,
-        quorate.generated.auth_pb2.ListIssuersResponse,
-    ]
+    ListIssuers: _grpc.UnaryUnaryMultiCallable[_auth_pb2.ListIssuersRequest, _auth_pb2.ListIssuersResponse]
     """Lists issuers with their keys, ordered by name."""
-
-    SetBinding: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.SetBindingRequest,
-        quorate.generated.auth_pb2.SetBindingResponse,
-    ]
+    SetBinding: _grpc.UnaryUnaryMultiCallable[_auth_pb2.SetBindingRequest, _auth_pb2.SetBindingResponse]
     """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
     the same `match` and `name`.
     """
-
-    DeleteBinding: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteBindingRequest,
-        quorate.generated.auth_pb2.DeleteBindingResponse,
-    ]
+    DeleteBinding: _grpc.UnaryUnaryMultiCallable[_auth_pb2.DeleteBindingRequest, _auth_pb2.DeleteBindingResponse]
     """Deletes a binding. The open streams and waiting calls that needed it end."""
-
-    ListBindings: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListBindingsRequest,
-        quorate.generated.auth_pb2.ListBindingsResponse,
-    ]
+    ListBindings: _grpc.UnaryUnaryMultiCallable[_auth_pb2.ListBindingsRequest, _auth_pb2.ListBindingsResponse]
     """Lists the bindings of an issuer, ordered by `match` and `name`."""
 
-class AuthServiceAsyncStub:
+@_typing.type_check_only
+class AuthServiceAsyncStub(AuthServiceStub):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
@@ -211,174 +125,76 @@ class AuthServiceAsyncStub:
     only the grants that it has itself.
     """
 
-    Init: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.InitRequest,
-        quorate.generated.auth_pb2.InitResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Init: _aio.UnaryUnaryMultiCallable[_auth_pb2.InitRequest, _auth_pb2.InitResponse]  # type: ignore[assignment]
     """Creates the user `admin` with the role `admin` and a first token. Any caller may, once.
     ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if an earlier call had another secret.
     """
-
-    SetMode: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.SetModeRequest,
-        quorate.generated.auth_pb2.SetModeResponse,
-    ]
+    SetMode: _aio.UnaryUnaryMultiCallable[_auth_pb2.SetModeRequest, _auth_pb2.SetModeResponse]  # type: ignore[assignment]
     """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
     set `common_names`.
     """
-
-    Status: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.StatusRequest,
-        quorate.generated.auth_pb2.StatusResponse,
-    ]
+    Status: _aio.UnaryUnaryMultiCallable[_auth_pb2.StatusRequest, _auth_pb2.StatusResponse]  # type: ignore[assignment]
     """Returns the mode, and the user of the caller's credential."""
-
-    Can: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CanRequest,
-        quorate.generated.auth_pb2.CanResponse,
-    ]
+    Can: _aio.UnaryUnaryMultiCallable[_auth_pb2.CanRequest, _auth_pb2.CanResponse]  # type: ignore[assignment]
     """Tells whether a user's grants allow an access, and which grant does."""
-
-    CreateUser: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateUserRequest,
-        quorate.generated.auth_pb2.CreateUserResponse,
-    ]
+    CreateUser: _aio.UnaryUnaryMultiCallable[_auth_pb2.CreateUserRequest, _auth_pb2.CreateUserResponse]  # type: ignore[assignment]
     """Creates a user. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
-
-    UpdateUser: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateUserRequest,
-        quorate.generated.auth_pb2.UpdateUserResponse,
-    ]
+    UpdateUser: _aio.UnaryUnaryMultiCallable[_auth_pb2.UpdateUserRequest, _auth_pb2.UpdateUserResponse]  # type: ignore[assignment]
     """Changes the roles and identities of a user. FAILED_PRECONDITION (LAST_ADMINISTRATOR) if no user
     with the role `admin` and a valid credential would remain; likewise DeleteUser and RevokeToken.
     """
-
-    DeleteUser: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteUserRequest,
-        quorate.generated.auth_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _aio.UnaryUnaryMultiCallable[_auth_pb2.DeleteUserRequest, _auth_pb2.DeleteUserResponse]  # type: ignore[assignment]
     """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
-
-    ListUsers: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListUsersRequest,
-        quorate.generated.auth_pb2.ListUsersResponse,
-    ]
+    ListUsers: _aio.UnaryUnaryMultiCallable[_auth_pb2.ListUsersRequest, _auth_pb2.ListUsersResponse]  # type: ignore[assignment]
     """Lists the users that the caller manages, ordered by name."""
-
-    CreateToken: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateTokenRequest,
-        quorate.generated.auth_pb2.CreateTokenResponse,
-    ]
+    CreateToken: _aio.UnaryUnaryMultiCallable[_auth_pb2.CreateTokenRequest, _auth_pb2.CreateTokenResponse]  # type: ignore[assignment]
     """Adds a token to a user, and removes the user's expired tokens."""
-
-    RevokeToken: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.RevokeTokenRequest,
-        quorate.generated.auth_pb2.RevokeTokenResponse,
-    ]
+    RevokeToken: _aio.UnaryUnaryMultiCallable[_auth_pb2.RevokeTokenRequest, _auth_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     """Removes a token. Its open streams and waiting calls end."""
-
-    CreateRole: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateRoleRequest,
-        quorate.generated.auth_pb2.CreateRoleResponse,
-    ]
+    CreateRole: _aio.UnaryUnaryMultiCallable[_auth_pb2.CreateRoleRequest, _auth_pb2.CreateRoleResponse]  # type: ignore[assignment]
     """Creates a role. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
-
-    UpdateRole: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateRoleRequest,
-        quorate.generated.auth_pb2.UpdateRoleResponse,
-    ]
+    UpdateRole: _aio.UnaryUnaryMultiCallable[_auth_pb2.UpdateRoleRequest, _auth_pb2.UpdateRoleResponse]  # type: ignore[assignment]
     """Changes the grants of a role. The role `admin` cannot be changed."""
-
-    DeleteRole: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteRoleRequest,
-        quorate.generated.auth_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _aio.UnaryUnaryMultiCallable[_auth_pb2.DeleteRoleRequest, _auth_pb2.DeleteRoleResponse]  # type: ignore[assignment]
     """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
-
-    ListRoles: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListRolesRequest,
-        quorate.generated.auth_pb2.ListRolesResponse,
-    ]
+    ListRoles: _aio.UnaryUnaryMultiCallable[_auth_pb2.ListRolesRequest, _auth_pb2.ListRolesResponse]  # type: ignore[assignment]
     """Lists the roles that the caller manages, ordered by name."""
-
-    CreateNamespace: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateNamespaceRequest,
-        quorate.generated.auth_pb2.CreateNamespaceResponse,
-    ]
+    CreateNamespace: _aio.UnaryUnaryMultiCallable[_auth_pb2.CreateNamespaceRequest, _auth_pb2.CreateNamespaceResponse]  # type: ignore[assignment]
     """Creates the namespace NAME, which is the prefix `NAME/` in all kinds, with the roles
     `NAME/reader`, `NAME/writer` and `NAME/admin`. Needs an administrator.
     """
-
-    UpdateNamespace: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateNamespaceRequest,
-        quorate.generated.auth_pb2.UpdateNamespaceResponse,
-    ]
+    UpdateNamespace: _aio.UnaryUnaryMultiCallable[_auth_pb2.UpdateNamespaceRequest, _auth_pb2.UpdateNamespaceResponse]  # type: ignore[assignment]
     """Changes quotas. Needs an administrator."""
-
-    DeleteNamespace: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteNamespaceRequest,
-        quorate.generated.auth_pb2.DeleteNamespaceResponse,
-    ]
+    DeleteNamespace: _aio.UnaryUnaryMultiCallable[_auth_pb2.DeleteNamespaceRequest, _auth_pb2.DeleteNamespaceResponse]  # type: ignore[assignment]
     """Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
     groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
     """
-
-    ListNamespaces: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListNamespacesRequest,
-        quorate.generated.auth_pb2.ListNamespacesResponse,
-    ]
+    ListNamespaces: _aio.UnaryUnaryMultiCallable[_auth_pb2.ListNamespacesRequest, _auth_pb2.ListNamespacesResponse]  # type: ignore[assignment]
     """Lists namespaces with their usage: all for an administrator, otherwise those that the caller
     manages or belongs to.
     """
-
-    CreateIssuer: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.CreateIssuerRequest,
-        quorate.generated.auth_pb2.CreateIssuerResponse,
-    ]
+    CreateIssuer: _aio.UnaryUnaryMultiCallable[_auth_pb2.CreateIssuerRequest, _auth_pb2.CreateIssuerResponse]  # type: ignore[assignment]
     """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
     `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
     administrator, like all calls on issuers and bindings.
     """
-
-    UpdateIssuer: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.UpdateIssuerRequest,
-        quorate.generated.auth_pb2.UpdateIssuerResponse,
-    ]
+    UpdateIssuer: _aio.UnaryUnaryMultiCallable[_auth_pb2.UpdateIssuerRequest, _auth_pb2.UpdateIssuerResponse]  # type: ignore[assignment]
     """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
-
-    DeleteIssuer: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteIssuerRequest,
-        quorate.generated.auth_pb2.DeleteIssuerResponse,
-    ]
+    DeleteIssuer: _aio.UnaryUnaryMultiCallable[_auth_pb2.DeleteIssuerRequest, _auth_pb2.DeleteIssuerResponse]  # type: ignore[assignment]
     """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
-
-    ListIssuers: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListIssuersRequest,
-        quorate.generated.auth_pb2.ListIssuersResponse,
-    ]
+    ListIssuers: _aio.UnaryUnaryMultiCallable[_auth_pb2.ListIssuersRequest, _auth_pb2.ListIssuersResponse]  # type: ignore[assignment]
     """Lists issuers with their keys, ordered by name."""
-
-    SetBinding: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.SetBindingRequest,
-        quorate.generated.auth_pb2.SetBindingResponse,
-    ]
+    SetBinding: _aio.UnaryUnaryMultiCallable[_auth_pb2.SetBindingRequest, _auth_pb2.SetBindingResponse]  # type: ignore[assignment]
     """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
     the same `match` and `name`.
     """
-
-    DeleteBinding: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.DeleteBindingRequest,
-        quorate.generated.auth_pb2.DeleteBindingResponse,
-    ]
+    DeleteBinding: _aio.UnaryUnaryMultiCallable[_auth_pb2.DeleteBindingRequest, _auth_pb2.DeleteBindingResponse]  # type: ignore[assignment]
     """Deletes a binding. The open streams and waiting calls that needed it end."""
-
-    ListBindings: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.auth_pb2.ListBindingsRequest,
-        quorate.generated.auth_pb2.ListBindingsResponse,
-    ]
+    ListBindings: _aio.UnaryUnaryMultiCallable[_auth_pb2.ListBindingsRequest, _auth_pb2.ListBindingsResponse]  # type: ignore[assignment]
     """Lists the bindings of an issuer, ordered by `match` and `name`."""
 
-class AuthServiceServicer(metaclass=abc.ABCMeta):
+class AuthServiceServicer(metaclass=_abc_1.ABCMeta):
     """Manages permissions. A credential identifies a user, a user has roles, and a role has grants.
     There are no deny rules.
 
@@ -391,221 +207,221 @@ class AuthServiceServicer(metaclass=abc.ABCMeta):
     only the grants that it has itself.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Init(
         self,
-        request: quorate.generated.auth_pb2.InitRequest,
+        request: _auth_pb2.InitRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.InitResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.InitResponse]]:
+    ) -> _typing.Union[_auth_pb2.InitResponse, _abc.Awaitable[_auth_pb2.InitResponse]]:
         """Creates the user `admin` with the role `admin` and a first token. Any caller may, once.
         ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if an earlier call had another secret.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetMode(
         self,
-        request: quorate.generated.auth_pb2.SetModeRequest,
+        request: _auth_pb2.SetModeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.SetModeResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.SetModeResponse]]:
+    ) -> _typing.Union[_auth_pb2.SetModeResponse, _abc.Awaitable[_auth_pb2.SetModeResponse]]:
         """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
         set `common_names`.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Status(
         self,
-        request: quorate.generated.auth_pb2.StatusRequest,
+        request: _auth_pb2.StatusRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.StatusResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.StatusResponse]]:
+    ) -> _typing.Union[_auth_pb2.StatusResponse, _abc.Awaitable[_auth_pb2.StatusResponse]]:
         """Returns the mode, and the user of the caller's credential."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Can(
         self,
-        request: quorate.generated.auth_pb2.CanRequest,
+        request: _auth_pb2.CanRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CanResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CanResponse]]:
+    ) -> _typing.Union[_auth_pb2.CanResponse, _abc.Awaitable[_auth_pb2.CanResponse]]:
         """Tells whether a user's grants allow an access, and which grant does."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateUser(
         self,
-        request: quorate.generated.auth_pb2.CreateUserRequest,
+        request: _auth_pb2.CreateUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CreateUserResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateUserResponse]]:
+    ) -> _typing.Union[_auth_pb2.CreateUserResponse, _abc.Awaitable[_auth_pb2.CreateUserResponse]]:
         """Creates a user. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UpdateUser(
         self,
-        request: quorate.generated.auth_pb2.UpdateUserRequest,
+        request: _auth_pb2.UpdateUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.UpdateUserResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.UpdateUserResponse]]:
+    ) -> _typing.Union[_auth_pb2.UpdateUserResponse, _abc.Awaitable[_auth_pb2.UpdateUserResponse]]:
         """Changes the roles and identities of a user. FAILED_PRECONDITION (LAST_ADMINISTRATOR) if no user
         with the role `admin` and a valid credential would remain; likewise DeleteUser and RevokeToken.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteUser(
         self,
-        request: quorate.generated.auth_pb2.DeleteUserRequest,
+        request: _auth_pb2.DeleteUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.DeleteUserResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteUserResponse]]:
+    ) -> _typing.Union[_auth_pb2.DeleteUserResponse, _abc.Awaitable[_auth_pb2.DeleteUserResponse]]:
         """Deletes a user with its credentials and bindings. A new user of that name inherits nothing."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListUsers(
         self,
-        request: quorate.generated.auth_pb2.ListUsersRequest,
+        request: _auth_pb2.ListUsersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.ListUsersResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListUsersResponse]]:
+    ) -> _typing.Union[_auth_pb2.ListUsersResponse, _abc.Awaitable[_auth_pb2.ListUsersResponse]]:
         """Lists the users that the caller manages, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateToken(
         self,
-        request: quorate.generated.auth_pb2.CreateTokenRequest,
+        request: _auth_pb2.CreateTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CreateTokenResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateTokenResponse]]:
+    ) -> _typing.Union[_auth_pb2.CreateTokenResponse, _abc.Awaitable[_auth_pb2.CreateTokenResponse]]:
         """Adds a token to a user, and removes the user's expired tokens."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeToken(
         self,
-        request: quorate.generated.auth_pb2.RevokeTokenRequest,
+        request: _auth_pb2.RevokeTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.RevokeTokenResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.RevokeTokenResponse]]:
+    ) -> _typing.Union[_auth_pb2.RevokeTokenResponse, _abc.Awaitable[_auth_pb2.RevokeTokenResponse]]:
         """Removes a token. Its open streams and waiting calls end."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateRole(
         self,
-        request: quorate.generated.auth_pb2.CreateRoleRequest,
+        request: _auth_pb2.CreateRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CreateRoleResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateRoleResponse]]:
+    ) -> _typing.Union[_auth_pb2.CreateRoleResponse, _abc.Awaitable[_auth_pb2.CreateRoleResponse]]:
         """Creates a role. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name is in use."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UpdateRole(
         self,
-        request: quorate.generated.auth_pb2.UpdateRoleRequest,
+        request: _auth_pb2.UpdateRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.UpdateRoleResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.UpdateRoleResponse]]:
+    ) -> _typing.Union[_auth_pb2.UpdateRoleResponse, _abc.Awaitable[_auth_pb2.UpdateRoleResponse]]:
         """Changes the grants of a role. The role `admin` cannot be changed."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteRole(
         self,
-        request: quorate.generated.auth_pb2.DeleteRoleRequest,
+        request: _auth_pb2.DeleteRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.DeleteRoleResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteRoleResponse]]:
+    ) -> _typing.Union[_auth_pb2.DeleteRoleResponse, _abc.Awaitable[_auth_pb2.DeleteRoleResponse]]:
         """Deletes a role. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while a user or a binding has it."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListRoles(
         self,
-        request: quorate.generated.auth_pb2.ListRolesRequest,
+        request: _auth_pb2.ListRolesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.ListRolesResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListRolesResponse]]:
+    ) -> _typing.Union[_auth_pb2.ListRolesResponse, _abc.Awaitable[_auth_pb2.ListRolesResponse]]:
         """Lists the roles that the caller manages, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateNamespace(
         self,
-        request: quorate.generated.auth_pb2.CreateNamespaceRequest,
+        request: _auth_pb2.CreateNamespaceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CreateNamespaceResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateNamespaceResponse]]:
+    ) -> _typing.Union[_auth_pb2.CreateNamespaceResponse, _abc.Awaitable[_auth_pb2.CreateNamespaceResponse]]:
         """Creates the namespace NAME, which is the prefix `NAME/` in all kinds, with the roles
         `NAME/reader`, `NAME/writer` and `NAME/admin`. Needs an administrator.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UpdateNamespace(
         self,
-        request: quorate.generated.auth_pb2.UpdateNamespaceRequest,
+        request: _auth_pb2.UpdateNamespaceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.UpdateNamespaceResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.UpdateNamespaceResponse]]:
+    ) -> _typing.Union[_auth_pb2.UpdateNamespaceResponse, _abc.Awaitable[_auth_pb2.UpdateNamespaceResponse]]:
         """Changes quotas. Needs an administrator."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteNamespace(
         self,
-        request: quorate.generated.auth_pb2.DeleteNamespaceRequest,
+        request: _auth_pb2.DeleteNamespaceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.DeleteNamespaceResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteNamespaceResponse]]:
+    ) -> _typing.Union[_auth_pb2.DeleteNamespaceResponse, _abc.Awaitable[_auth_pb2.DeleteNamespaceResponse]]:
         """Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
         groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListNamespaces(
         self,
-        request: quorate.generated.auth_pb2.ListNamespacesRequest,
+        request: _auth_pb2.ListNamespacesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.ListNamespacesResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListNamespacesResponse]]:
+    ) -> _typing.Union[_auth_pb2.ListNamespacesResponse, _abc.Awaitable[_auth_pb2.ListNamespacesResponse]]:
         """Lists namespaces with their usage: all for an administrator, otherwise those that the caller
         manages or belongs to.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateIssuer(
         self,
-        request: quorate.generated.auth_pb2.CreateIssuerRequest,
+        request: _auth_pb2.CreateIssuerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.CreateIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.CreateIssuerResponse]]:
+    ) -> _typing.Union[_auth_pb2.CreateIssuerResponse, _abc.Awaitable[_auth_pb2.CreateIssuerResponse]]:
         """Registers an issuer of JSON Web Tokens (JWTs). It does not wait for the issuer's keys: see
         `Issuer.refreshing`. ALREADY_EXISTS (AUTH_OBJECT_EXISTS) if the name or the URL is in use. Needs an
         administrator, like all calls on issuers and bindings.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UpdateIssuer(
         self,
-        request: quorate.generated.auth_pb2.UpdateIssuerRequest,
+        request: _auth_pb2.UpdateIssuerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.UpdateIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.UpdateIssuerResponse]]:
+    ) -> _typing.Union[_auth_pb2.UpdateIssuerResponse, _abc.Awaitable[_auth_pb2.UpdateIssuerResponse]]:
         """Changes an issuer. Its keys are then fetched again, also if nothing has changed."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteIssuer(
         self,
-        request: quorate.generated.auth_pb2.DeleteIssuerRequest,
+        request: _auth_pb2.DeleteIssuerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.DeleteIssuerResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteIssuerResponse]]:
+    ) -> _typing.Union[_auth_pb2.DeleteIssuerResponse, _abc.Awaitable[_auth_pb2.DeleteIssuerResponse]]:
         """Deletes an issuer with its bindings. The open streams and waiting calls of its tokens end."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListIssuers(
         self,
-        request: quorate.generated.auth_pb2.ListIssuersRequest,
+        request: _auth_pb2.ListIssuersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.ListIssuersResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListIssuersResponse]]:
+    ) -> _typing.Union[_auth_pb2.ListIssuersResponse, _abc.Awaitable[_auth_pb2.ListIssuersResponse]]:
         """Lists issuers with their keys, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetBinding(
         self,
-        request: quorate.generated.auth_pb2.SetBindingRequest,
+        request: _auth_pb2.SetBindingRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.SetBindingResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.SetBindingResponse]]:
+    ) -> _typing.Union[_auth_pb2.SetBindingResponse, _abc.Awaitable[_auth_pb2.SetBindingResponse]]:
         """Binds subjects or a group of an issuer to a user or to roles. It replaces an earlier binding with
         the same `match` and `name`.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteBinding(
         self,
-        request: quorate.generated.auth_pb2.DeleteBindingRequest,
+        request: _auth_pb2.DeleteBindingRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.DeleteBindingResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.DeleteBindingResponse]]:
+    ) -> _typing.Union[_auth_pb2.DeleteBindingResponse, _abc.Awaitable[_auth_pb2.DeleteBindingResponse]]:
         """Deletes a binding. The open streams and waiting calls that needed it end."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListBindings(
         self,
-        request: quorate.generated.auth_pb2.ListBindingsRequest,
+        request: _auth_pb2.ListBindingsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.auth_pb2.ListBindingsResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.ListBindingsResponse]]:
+    ) -> _typing.Union[_auth_pb2.ListBindingsResponse, _abc.Awaitable[_auth_pb2.ListBindingsResponse]]:
         """Lists the bindings of an issuer, ordered by `match` and `name`."""
 
-def add_AuthServiceServicer_to_server(servicer: AuthServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_AuthServiceServicer_to_server(servicer: AuthServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,31 +3,31 @@
 isort:skip_file
 Operation of the cluster: status, members, leadership, backups, clocks."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import quorate.generated.lab_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import lab_pb2 as _lab_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Role:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _RoleEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Role.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ROLE_UNSPECIFIED: _Role.ValueType  # 0
     """Unknown: the node did not respond."""
     ROLE_FOLLOWER: _Role.ValueType  # 1
@@ -52,14 +52,14 @@ ROLE_CANDIDATE: Role.ValueType  # 3
 """Has started an election."""
 ROLE_LEADER: Role.ValueType  # 4
 """Is the leader."""
-global___Role = Role
+Global___Role: _TypeAlias = Role  # noqa: Y015
 
 class _Alarm:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _AlarmEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Alarm.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _AlarmEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Alarm.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ALARM_UNSPECIFIED: _Alarm.ValueType  # 0
     """Never used."""
     ALARM_NO_SPACE: _Alarm.ValueType  # 1
@@ -128,14 +128,14 @@ an operator removes the files in `saved-rows/` of its data directory.
 """
 ALARM_DATA_LOST: Alarm.ValueType  # 200
 """The node has damaged rows of which no member has a copy; `repair` names them."""
-global___Alarm = Alarm
+Global___Alarm: _TypeAlias = Alarm  # noqa: Y015
 
 class _ProblemCode:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ProblemCode.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ProblemCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ProblemCode.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     PROBLEM_CODE_UNSPECIFIED: _ProblemCode.ValueType  # 0
     """Never used."""
     PROBLEM_CODE_NO_LEADER: _ProblemCode.ValueType  # 1
@@ -346,14 +346,14 @@ PROBLEM_CODE_GROUP_MISSED_EVENTS: ProblemCode.ValueType  # 115
 """In the last hour, events were removed before a consumer group had settled them."""
 PROBLEM_CODE_VIEW_EXPRESSION_FAILING: ProblemCode.ValueType  # 116
 """An expression of a materialized view fails, and gives NULL."""
-global___ProblemCode = ProblemCode
+Global___ProblemCode: _TypeAlias = ProblemCode  # noqa: Y015
 
 class _Severity:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _SeverityEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Severity.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _SeverityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Severity.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     SEVERITY_UNSPECIFIED: _Severity.ValueType  # 0
     """Never used."""
     SEVERITY_NOTICE: _Severity.ValueType  # 1
@@ -374,14 +374,14 @@ SEVERITY_WARNING: Severity.ValueType  # 2
 """It needs an operator, and can wait for working hours."""
 SEVERITY_CRITICAL: Severity.ValueType  # 3
 """It needs an operator now."""
-global___Severity = Severity
+Global___Severity: _TypeAlias = Severity  # noqa: Y015
 
 class _ProblemScope:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ProblemScopeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ProblemScope.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ProblemScopeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ProblemScope.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     PROBLEM_SCOPE_UNSPECIFIED: _ProblemScope.ValueType  # 0
     """Never used."""
     PROBLEM_SCOPE_CLUSTER: _ProblemScope.ValueType  # 1
@@ -398,14 +398,14 @@ PROBLEM_SCOPE_CLUSTER: ProblemScope.ValueType  # 1
 """The cluster or one of its members."""
 PROBLEM_SCOPE_APPLICATION: ProblemScope.ValueType  # 2
 """An application that uses the cluster."""
-global___ProblemScope = ProblemScope
+Global___ProblemScope: _TypeAlias = ProblemScope  # noqa: Y015
 
 class _MemberState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MemberStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MemberState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MemberStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MemberState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MEMBER_STATE_UNSPECIFIED: _MemberState.ValueType  # 0
     """Never used."""
     MEMBER_STATE_RESERVED: _MemberState.ValueType  # 1
@@ -438,2198 +438,2456 @@ MEMBER_STATE_LEAVING: MemberState.ValueType  # 5
 """It is being removed. A quorum may still need it."""
 MEMBER_STATE_REMOVED: MemberState.ValueType  # 6
 """No quorum needs it any more, and it stops. Its id is never used again."""
-global___MemberState = MemberState
+Global___MemberState: _TypeAlias = MemberState  # noqa: Y015
 
-@typing.final
-class NodeStatus(google.protobuf.message.Message):
+@_typing.final
+class NodeStatus(_message.Message):
     """The status of a node, as reported by the node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    CLIENT_ADDRESS_FIELD_NUMBER: builtins.int
-    PEER_ADDRESS_FIELD_NUMBER: builtins.int
-    REACHABLE_FIELD_NUMBER: builtins.int
-    ROLE_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    LEADER_ID_FIELD_NUMBER: builtins.int
-    LAST_INDEX_FIELD_NUMBER: builtins.int
-    COMMIT_INDEX_FIELD_NUMBER: builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    COORDINATION_REVISION_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    ALLOWED_FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    DRAINING_FIELD_NUMBER: builtins.int
-    FIRST_INDEX_FIELD_NUMBER: builtins.int
-    DISK_FREE_BYTES_FIELD_NUMBER: builtins.int
-    STATE_BYTES_FIELD_NUMBER: builtins.int
-    REPLACEABLE_STATE_BYTES_FIELD_NUMBER: builtins.int
-    DISK_MIN_FREE_BYTES_FIELD_NUMBER: builtins.int
-    ALARMS_FIELD_NUMBER: builtins.int
-    CATCH_UP_NEEDS_BYTES_FIELD_NUMBER: builtins.int
-    STATE_DIFFERENCE_FIELD_NUMBER: builtins.int
-    PROBLEM_FIELD_NUMBER: builtins.int
-    CLOCK_FIELD_NUMBER: builtins.int
-    CLOCK_JUMP_FIELD_NUMBER: builtins.int
-    STORAGE_PROBLEM_FIELD_NUMBER: builtins.int
-    LEADER_UNREACHABLE_FIELD_NUMBER: builtins.int
-    FAILING_LINKS_FIELD_NUMBER: builtins.int
-    REPAIR_FIELD_NUMBER: builtins.int
-    LISTENERS_FIELD_NUMBER: builtins.int
-    CANNOT_COMMIT_FIELD_NUMBER: builtins.int
-    CERTIFICATE_EXPIRY_FIELD_NUMBER: builtins.int
-    CERTIFICATE_FILE_FIELD_NUMBER: builtins.int
-    SETTINGS_PROBLEM_FIELD_NUMBER: builtins.int
-    DISK_EVENTS_MIN_FREE_BYTES_FIELD_NUMBER: builtins.int
-    RESTORE_LOCK_WAIT_FIELD_NUMBER: builtins.int
-    RESTORE_HOLDS_RETENTION_FIELD_NUMBER: builtins.int
-    CANNOT_APPLY_FIELD_NUMBER: builtins.int
-    OWN_PROBLEMS_FIELD_NUMBER: builtins.int
-    UNPLANNED_ELECTIONS_FIELD_NUMBER: builtins.int
-    BACKUP_TIME_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_ADDRESS_FIELD_NUMBER: _builtins.int
+    PEER_ADDRESS_FIELD_NUMBER: _builtins.int
+    REACHABLE_FIELD_NUMBER: _builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    LEADER_ID_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COORDINATION_REVISION_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    ALLOWED_FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    DRAINING_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
+    DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    STATE_BYTES_FIELD_NUMBER: _builtins.int
+    REPLACEABLE_STATE_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_MIN_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    ALARMS_FIELD_NUMBER: _builtins.int
+    CATCH_UP_NEEDS_BYTES_FIELD_NUMBER: _builtins.int
+    STATE_DIFFERENCE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    CLOCK_FIELD_NUMBER: _builtins.int
+    CLOCK_JUMP_FIELD_NUMBER: _builtins.int
+    STORAGE_PROBLEM_FIELD_NUMBER: _builtins.int
+    LEADER_UNREACHABLE_FIELD_NUMBER: _builtins.int
+    FAILING_LINKS_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
+    LISTENERS_FIELD_NUMBER: _builtins.int
+    CANNOT_COMMIT_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_EXPIRY_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FILE_FIELD_NUMBER: _builtins.int
+    SETTINGS_PROBLEM_FIELD_NUMBER: _builtins.int
+    DISK_EVENTS_MIN_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    RESTORE_LOCK_WAIT_FIELD_NUMBER: _builtins.int
+    RESTORE_HOLDS_RETENTION_FIELD_NUMBER: _builtins.int
+    CANNOT_APPLY_FIELD_NUMBER: _builtins.int
+    OWN_PROBLEMS_FIELD_NUMBER: _builtins.int
+    UNPLANNED_ELECTIONS_FIELD_NUMBER: _builtins.int
+    BACKUP_TIME_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node's id."""
-    client_address: builtins.str
+    client_address: _builtins.str
     """The address for clients."""
-    peer_address: builtins.str
+    peer_address: _builtins.str
     """The address for peers."""
-    reachable: builtins.bool
+    reachable: _builtins.bool
     """Whether it responded."""
-    role: global___Role.ValueType
+    role: Global___Role.ValueType
     """Its role; unspecified if it did not respond."""
-    term: builtins.int
+    term: _builtins.int
     """Its Raft term."""
-    leader_id: builtins.int
+    leader_id: _builtins.int
     """The leader known to it; 0 is none."""
-    last_index: builtins.int
+    last_index: _builtins.int
     """The index of its last log entry."""
-    commit_index: builtins.int
+    commit_index: _builtins.int
     """The highest log index that it knows to be committed."""
-    applied_index: builtins.int
+    applied_index: _builtins.int
     """The highest log index that it has applied."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of its keys."""
-    coordination_revision: builtins.int
+    coordination_revision: _builtins.int
     """The revision of its locks, instances, documents and members."""
-    position: builtins.int
+    position: _builtins.int
     """The position of its last event."""
-    version: builtins.str
+    version: _builtins.str
     """The program's version."""
-    feature_level: builtins.int
+    feature_level: _builtins.int
     """The feature level of its state."""
-    supported_feature_level: builtins.int
+    supported_feature_level: _builtins.int
     """The highest feature level that its program supports."""
-    allowed_feature_level: builtins.int
+    allowed_feature_level: _builtins.int
     """The highest level to which it lets the cluster be raised (`--feature-level-max`)."""
-    error: builtins.str
+    error: _builtins.str
     """Why it did not respond; empty if it did."""
-    draining: builtins.bool
+    draining: _builtins.bool
     """Whether it is draining before it shuts down."""
-    first_index: builtins.int
+    first_index: _builtins.int
     """The index of the first log entry that it still has."""
-    disk_free_bytes: builtins.int
+    disk_free_bytes: _builtins.int
     """The free space in the file system of its data directory, in bytes; 0 before the first
     measurement.
     """
-    state_bytes: builtins.int
+    state_bytes: _builtins.int
     """The approximate size of its state, in bytes."""
-    replaceable_state_bytes: builtins.int
+    replaceable_state_bytes: _builtins.int
     """Unused since release 0.3: always 0."""
-    disk_min_free_bytes: builtins.int
+    disk_min_free_bytes: _builtins.int
     """The minimum free space (`--min-free-disk`), in bytes; 0 disables the check."""
-    catch_up_needs_bytes: builtins.int
+    catch_up_needs_bytes: _builtins.int
     """The free disk space that the node waits for in order to catch up, in bytes; 0 if it does not
     wait. The cluster accepts writes without it.
     """
-    state_difference: builtins.str
+    state_difference: _builtins.str
     """With ALARM_STATE_DIFFERS: the difference and the next step, as text."""
-    problem: builtins.str
+    problem: _builtins.str
     """Why it cannot serve or vote, as text: it has known no leader for some election timeouts, does not
     catch up, or waits for its first contact with other members. Empty if none of these applies.
     """
-    storage_problem: builtins.str
+    storage_problem: _builtins.str
     """With ALARM_CANNOT_STORE: the reason."""
-    leader_unreachable: builtins.bool
+    leader_unreachable: _builtins.bool
     """Whether it knows a leader, and has no connection to it."""
-    repair: builtins.str
+    repair: _builtins.str
     """What the node does to repair its state, or why it cannot; the text follows the node's name. Empty
     if nothing is damaged.
     """
-    cannot_commit: builtins.bool
+    cannot_commit: _builtins.bool
     """Whether it is the leader, and too few voters store its entries."""
-    certificate_file: builtins.str
+    certificate_file: _builtins.str
     """The path of the file with that certificate or CA."""
-    settings_problem: builtins.str
+    settings_problem: _builtins.str
     """With ALARM_SETTINGS_INVALID: the mistake."""
-    disk_events_min_free_bytes: builtins.int
+    disk_events_min_free_bytes: _builtins.int
     """The free space below which appends of events are rejected, in bytes; 0 disables the check."""
-    restore_holds_retention: builtins.bool
+    restore_holds_retention: _builtins.bool
     """Whether the cluster deletes nothing by age, because it was restored."""
-    cannot_apply: builtins.bool
+    cannot_apply: _builtins.bool
     """Whether it has stopped at the entry after `applied_index`; `problem` says why."""
-    unplanned_elections: builtins.int
+    unplanned_elections: _builtins.int
     """The elections that this process has started, except for transfers."""
-    @property
-    def alarms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Alarm.ValueType]:
+    @_builtins.property
+    def alarms(self) -> _containers.RepeatedScalarFieldContainer[Global___Alarm.ValueType]:
         """Conditions that need an operator's attention."""
 
-    @property
-    def clock(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def clock(self) -> _timestamp_pb2.Timestamp:
         """The time of its wall clock."""
 
-    @property
-    def clock_jump(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def clock_jump(self) -> _duration_pb2.Duration:
         """With ALARM_CLOCK_JUMP: how far the clocks have jumped."""
 
-    @property
-    def failing_links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailingLink]:
+    @_builtins.property
+    def failing_links(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailingLink]:
         """The peers that it has failed to resolve or dial for a second or more."""
 
-    @property
-    def listeners(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Listener]:
+    @_builtins.property
+    def listeners(self) -> _containers.RepeatedCompositeFieldContainer[Global___Listener]:
         """Its listeners besides those for clients and peers."""
 
-    @property
-    def certificate_expiry(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def certificate_expiry(self) -> _timestamp_pb2.Timestamp:
         """When the first of its certificates and CAs expires; unset without TLS."""
 
-    @property
-    def restore_lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def restore_lock_wait(self) -> _duration_pb2.Duration:
         """How long the cluster still grants no lock after a restore; unset if it grants them."""
 
-    @property
-    def own_problems(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Problem]:
+    @_builtins.property
+    def own_problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
         """The problems that it has found in its own metrics, without their times."""
 
-    @property
-    def backup_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def backup_time(self) -> _timestamp_pb2.Timestamp:
         """When a member last sent a complete backup, as far as this node has heard; unset if it knows of none."""
 
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        client_address: builtins.str = ...,
-        peer_address: builtins.str = ...,
-        reachable: builtins.bool = ...,
-        role: global___Role.ValueType = ...,
-        term: builtins.int = ...,
-        leader_id: builtins.int = ...,
-        last_index: builtins.int = ...,
-        commit_index: builtins.int = ...,
-        applied_index: builtins.int = ...,
-        revision: builtins.int = ...,
-        coordination_revision: builtins.int = ...,
-        position: builtins.int = ...,
-        version: builtins.str = ...,
-        feature_level: builtins.int = ...,
-        supported_feature_level: builtins.int = ...,
-        allowed_feature_level: builtins.int = ...,
-        error: builtins.str = ...,
-        draining: builtins.bool = ...,
-        first_index: builtins.int = ...,
-        disk_free_bytes: builtins.int = ...,
-        state_bytes: builtins.int = ...,
-        replaceable_state_bytes: builtins.int = ...,
-        disk_min_free_bytes: builtins.int = ...,
-        alarms: collections.abc.Iterable[global___Alarm.ValueType] | None = ...,
-        catch_up_needs_bytes: builtins.int = ...,
-        state_difference: builtins.str = ...,
-        problem: builtins.str = ...,
-        clock: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        clock_jump: google.protobuf.duration_pb2.Duration | None = ...,
-        storage_problem: builtins.str = ...,
-        leader_unreachable: builtins.bool = ...,
-        failing_links: collections.abc.Iterable[global___FailingLink] | None = ...,
-        repair: builtins.str = ...,
-        listeners: collections.abc.Iterable[global___Listener] | None = ...,
-        cannot_commit: builtins.bool = ...,
-        certificate_expiry: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        certificate_file: builtins.str = ...,
-        settings_problem: builtins.str = ...,
-        disk_events_min_free_bytes: builtins.int = ...,
-        restore_lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
-        restore_holds_retention: builtins.bool = ...,
-        cannot_apply: builtins.bool = ...,
-        own_problems: collections.abc.Iterable[global___Problem] | None = ...,
-        unplanned_elections: builtins.int = ...,
-        backup_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        node_id: _builtins.int = ...,
+        client_address: _builtins.str = ...,
+        peer_address: _builtins.str = ...,
+        reachable: _builtins.bool = ...,
+        role: Global___Role.ValueType = ...,
+        term: _builtins.int = ...,
+        leader_id: _builtins.int = ...,
+        last_index: _builtins.int = ...,
+        commit_index: _builtins.int = ...,
+        applied_index: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        coordination_revision: _builtins.int = ...,
+        position: _builtins.int = ...,
+        version: _builtins.str = ...,
+        feature_level: _builtins.int = ...,
+        supported_feature_level: _builtins.int = ...,
+        allowed_feature_level: _builtins.int = ...,
+        error: _builtins.str = ...,
+        draining: _builtins.bool = ...,
+        first_index: _builtins.int = ...,
+        disk_free_bytes: _builtins.int = ...,
+        state_bytes: _builtins.int = ...,
+        replaceable_state_bytes: _builtins.int = ...,
+        disk_min_free_bytes: _builtins.int = ...,
+        alarms: _abc.Iterable[Global___Alarm.ValueType] | None = ...,
+        catch_up_needs_bytes: _builtins.int = ...,
+        state_difference: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        clock: _timestamp_pb2.Timestamp | None = ...,
+        clock_jump: _duration_pb2.Duration | None = ...,
+        storage_problem: _builtins.str = ...,
+        leader_unreachable: _builtins.bool = ...,
+        failing_links: _abc.Iterable[Global___FailingLink] | None = ...,
+        repair: _builtins.str = ...,
+        listeners: _abc.Iterable[Global___Listener] | None = ...,
+        cannot_commit: _builtins.bool = ...,
+        certificate_expiry: _timestamp_pb2.Timestamp | None = ...,
+        certificate_file: _builtins.str = ...,
+        settings_problem: _builtins.str = ...,
+        disk_events_min_free_bytes: _builtins.int = ...,
+        restore_lock_wait: _duration_pb2.Duration | None = ...,
+        restore_holds_retention: _builtins.bool = ...,
+        cannot_apply: _builtins.bool = ...,
+        own_problems: _abc.Iterable[Global___Problem] | None = ...,
+        unplanned_elections: _builtins.int = ...,
+        backup_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["backup_time", b"backup_time", "certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump", "restore_lock_wait", b"restore_lock_wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "backup_time", b"backup_time", "cannot_apply", b"cannot_apply", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "own_problems", b"own_problems", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "restore_holds_retention", b"restore_holds_retention", "restore_lock_wait", b"restore_lock_wait", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "unplanned_elections", b"unplanned_elections", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_time", b"backup_time", "certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump", "restore_lock_wait", b"restore_lock_wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "backup_time", b"backup_time", "cannot_apply", b"cannot_apply", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "own_problems", b"own_problems", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "restore_holds_retention", b"restore_holds_retention", "restore_lock_wait", b"restore_lock_wait", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "unplanned_elections", b"unplanned_elections", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NodeStatus = NodeStatus
+Global___NodeStatus: _TypeAlias = NodeStatus  # noqa: Y015
 
-@typing.final
-class Listener(google.protobuf.message.Message):
+@_typing.final
+class Listener(_message.Message):
     """A listener of a node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name: `admin`, `etcd`, `kafka`, `xds`, `flagd`, `http` or `dns`."""
-    address: builtins.str
+    address: _builtins.str
     """The address at which clients reach it, `host:port`."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        address: builtins.str = ...,
+        name: _builtins.str = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Listener = Listener
+Global___Listener: _TypeAlias = Listener  # noqa: Y015
 
-@typing.final
-class FailingLink(google.protobuf.message.Message):
+@_typing.final
+class FailingLink(_message.Message):
     """A peer that a node cannot resolve or dial."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    CONNECTED_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The peer."""
-    connected: builtins.bool
+    connected: _builtins.bool
     """Whether the node has a connection anyway: to the last good address, or one that the peer has opened."""
-    reason: builtins.str
+    reason: _builtins.str
     """The cause, as text."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        connected: builtins.bool = ...,
-        reason: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        connected: _builtins.bool = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["connected", b"connected", "node_id", b"node_id", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connected", b"connected", "node_id", b"node_id", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FailingLink = FailingLink
+Global___FailingLink: _TypeAlias = FailingLink  # noqa: Y015
 
-@typing.final
-class StatusRequest(google.protobuf.message.Message):
+@_typing.final
+class StatusRequest(_message.Message):
     """Requests the status of the cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LOCAL_FIELD_NUMBER: builtins.int
-    local: builtins.bool
+    LOCAL_FIELD_NUMBER: _builtins.int
+    local: _builtins.bool
     """Describes only the answering node."""
     def __init__(
         self,
         *,
-        local: builtins.bool = ...,
+        local: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["local", b"local"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["local", b"local"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusRequest = StatusRequest
+Global___StatusRequest: _TypeAlias = StatusRequest  # noqa: Y015
 
-@typing.final
-class StatusResponse(google.protobuf.message.Message):
+@_typing.final
+class StatusResponse(_message.Message):
     """The response to a StatusRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    NODE_ID_FIELD_NUMBER: builtins.int
-    LEADER_ID_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    NAMESPACES_REJECTING_EVENTS_FIELD_NUMBER: builtins.int
-    ARCHIVES_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.str
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    LEADER_ID_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    NAMESPACES_REJECTING_EVENTS_FIELD_NUMBER: _builtins.int
+    ARCHIVES_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
     """The cluster's id; empty before the cluster is created."""
-    node_id: builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    leader_id: builtins.int
+    leader_id: _builtins.int
     """The leader known to the answering node; 0 is none."""
-    term: builtins.int
+    term: _builtins.int
     """The answering node's Raft term."""
-    namespaces_rejecting_events: builtins.int
+    namespaces_rejecting_events: _builtins.int
     """How many namespaces reject appends of events, because the rest of their quota is reserved."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeStatus]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeStatus]:
         """The nodes, ordered by id."""
 
-    @property
-    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveStatus]:
+    @_builtins.property
+    def archives(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveStatus]:
         """The archives according to the answering node, without their URLs."""
 
     def __init__(
         self,
         *,
-        cluster_id: builtins.str = ...,
-        node_id: builtins.int = ...,
-        leader_id: builtins.int = ...,
-        term: builtins.int = ...,
-        nodes: collections.abc.Iterable[global___NodeStatus] | None = ...,
-        namespaces_rejecting_events: builtins.int = ...,
-        archives: collections.abc.Iterable[global___ArchiveStatus] | None = ...,
+        cluster_id: _builtins.str = ...,
+        node_id: _builtins.int = ...,
+        leader_id: _builtins.int = ...,
+        term: _builtins.int = ...,
+        nodes: _abc.Iterable[Global___NodeStatus] | None = ...,
+        namespaces_rejecting_events: _builtins.int = ...,
+        archives: _abc.Iterable[Global___ArchiveStatus] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["archives", b"archives", "cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusResponse = StatusResponse
+Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
-@typing.final
-class Problem(google.protobuf.message.Message):
+@_typing.final
+class Problem(_message.Message):
     """Something that needs attention. Its code and its object identify it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class DetailsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class DetailsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    CODE_FIELD_NUMBER: builtins.int
-    SEVERITY_FIELD_NUMBER: builtins.int
-    SCOPE_FIELD_NUMBER: builtins.int
-    OBJECT_KIND_FIELD_NUMBER: builtins.int
-    OBJECT_FIELD_NUMBER: builtins.int
-    SINCE_FIELD_NUMBER: builtins.int
-    SUMMARY_FIELD_NUMBER: builtins.int
-    RUNBOOK_FIELD_NUMBER: builtins.int
-    DETAILS_FIELD_NUMBER: builtins.int
-    code: global___ProblemCode.ValueType
+    CODE_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    SCOPE_FIELD_NUMBER: _builtins.int
+    OBJECT_KIND_FIELD_NUMBER: _builtins.int
+    OBJECT_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    RUNBOOK_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
+    code: Global___ProblemCode.ValueType
     """Its kind."""
-    severity: global___Severity.ValueType
+    severity: Global___Severity.ValueType
     """How urgent it is."""
-    scope: global___ProblemScope.ValueType
+    scope: Global___ProblemScope.ValueType
     """Whose problem it is."""
-    object_kind: builtins.str
+    object_kind: _builtins.str
     """The kind of its object, such as `cluster`, `node`, `service` or `saga`."""
-    object: builtins.str
+    object: _builtins.str
     """The name of its object: a node's id, two ids for a link, or a full name. Empty for the cluster."""
-    summary: builtins.str
+    summary: _builtins.str
     """What is wrong, in one sentence that names the object."""
-    runbook: builtins.str
+    runbook: _builtins.str
     """Its entry in the runbook: a path in the documentation, with an anchor."""
-    @property
-    def since(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def since(self) -> _timestamp_pb2.Timestamp:
         """When it began, if the state records that. Otherwise when the answering node first saw it."""
 
-    @property
-    def details(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def details(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """What a program needs to act on it, such as the `queue` and the `id` of a saga."""
 
     def __init__(
         self,
         *,
-        code: global___ProblemCode.ValueType = ...,
-        severity: global___Severity.ValueType = ...,
-        scope: global___ProblemScope.ValueType = ...,
-        object_kind: builtins.str = ...,
-        object: builtins.str = ...,
-        since: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        summary: builtins.str = ...,
-        runbook: builtins.str = ...,
-        details: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        code: Global___ProblemCode.ValueType = ...,
+        severity: Global___Severity.ValueType = ...,
+        scope: Global___ProblemScope.ValueType = ...,
+        object_kind: _builtins.str = ...,
+        object: _builtins.str = ...,
+        since: _timestamp_pb2.Timestamp | None = ...,
+        summary: _builtins.str = ...,
+        runbook: _builtins.str = ...,
+        details: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["since", b"since"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["code", b"code", "details", b"details", "object", b"object", "object_kind", b"object_kind", "runbook", b"runbook", "scope", b"scope", "severity", b"severity", "since", b"since", "summary", b"summary"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["since", b"since"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "details", b"details", "object", b"object", "object_kind", b"object_kind", "runbook", b"runbook", "scope", b"scope", "severity", b"severity", "since", b"since", "summary", b"summary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Problem = Problem
+Global___Problem: _TypeAlias = Problem  # noqa: Y015
 
-@typing.final
-class OmittedProblems(google.protobuf.message.Message):
+@_typing.final
+class OmittedProblems(_message.Message):
     """Problems that a list leaves out because it is too long."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CODE_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    code: global___ProblemCode.ValueType
+    CODE_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    code: Global___ProblemCode.ValueType
     """Their kind."""
-    count: builtins.int
+    count: _builtins.int
     """Their number."""
     def __init__(
         self,
         *,
-        code: global___ProblemCode.ValueType = ...,
-        count: builtins.int = ...,
+        code: Global___ProblemCode.ValueType = ...,
+        count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["code", b"code", "count", b"count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "count", b"count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OmittedProblems = OmittedProblems
+Global___OmittedProblems: _TypeAlias = OmittedProblems  # noqa: Y015
 
-@typing.final
-class Unchecked(google.protobuf.message.Message):
+@_typing.final
+class Unchecked(_message.Message):
     """A part that nobody has looked at. It may have problems that the list lacks."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCOPE_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    scope: global___ProblemScope.ValueType
+    SCOPE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    scope: Global___ProblemScope.ValueType
     """Whose problems may be missing."""
-    reason: builtins.str
+    reason: _builtins.str
     """What was not checked and why, as text."""
     def __init__(
         self,
         *,
-        scope: global___ProblemScope.ValueType = ...,
-        reason: builtins.str = ...,
+        scope: Global___ProblemScope.ValueType = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["reason", b"reason", "scope", b"scope"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reason", b"reason", "scope", b"scope"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Unchecked = Unchecked
+Global___Unchecked: _TypeAlias = Unchecked  # noqa: Y015
 
-@typing.final
-class ListProblemsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListProblemsRequest(_message.Message):
     """Requests the problems."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListProblemsRequest = ListProblemsRequest
+Global___ListProblemsRequest: _TypeAlias = ListProblemsRequest  # noqa: Y015
 
-@typing.final
-class ListProblemsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListProblemsResponse(_message.Message):
     """The response to a ListProblemsRequest. All is well only if `problems` and `unchecked` are empty."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PROBLEMS_FIELD_NUMBER: builtins.int
-    OMITTED_FIELD_NUMBER: builtins.int
-    UNCHECKED_FIELD_NUMBER: builtins.int
-    STATUS_FIELD_NUMBER: builtins.int
-    @property
-    def problems(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Problem]:
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    UNCHECKED_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
         """Those of the cluster first; then the most severe first, by code and by object."""
 
-    @property
-    def omitted(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OmittedProblems]:
+    @_builtins.property
+    def omitted(self) -> _containers.RepeatedCompositeFieldContainer[Global___OmittedProblems]:
         """What was cut from `problems`, by code."""
 
-    @property
-    def unchecked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Unchecked]:
+    @_builtins.property
+    def unchecked(self) -> _containers.RepeatedCompositeFieldContainer[Global___Unchecked]:
         """What nobody has looked at."""
 
-    @property
-    def status(self) -> global___StatusResponse:
+    @_builtins.property
+    def status(self) -> Global___StatusResponse:
         """The status from which the problems of the cluster were computed."""
 
     def __init__(
         self,
         *,
-        problems: collections.abc.Iterable[global___Problem] | None = ...,
-        omitted: collections.abc.Iterable[global___OmittedProblems] | None = ...,
-        unchecked: collections.abc.Iterable[global___Unchecked] | None = ...,
-        status: global___StatusResponse | None = ...,
+        problems: _abc.Iterable[Global___Problem] | None = ...,
+        omitted: _abc.Iterable[Global___OmittedProblems] | None = ...,
+        unchecked: _abc.Iterable[Global___Unchecked] | None = ...,
+        status: Global___StatusResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["status", b"status"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["omitted", b"omitted", "problems", b"problems", "status", b"status", "unchecked", b"unchecked"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["omitted", b"omitted", "problems", b"problems", "status", b"status", "unchecked", b"unchecked"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListProblemsResponse = ListProblemsResponse
+Global___ListProblemsResponse: _TypeAlias = ListProblemsResponse  # noqa: Y015
 
-@typing.final
-class Member(google.protobuf.message.Message):
+@_typing.final
+class Member(_message.Message):
     """A member of the cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    PEER_ADDRESS_FIELD_NUMBER: builtins.int
-    CLIENT_ADDRESS_FIELD_NUMBER: builtins.int
-    INCARNATION_FIELD_NUMBER: builtins.int
-    LEARNER_FIELD_NUMBER: builtins.int
-    PRIORITY_FIELD_NUMBER: builtins.int
-    REPLACES_FIELD_NUMBER: builtins.int
-    ETCD_URL_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PEER_ADDRESS_FIELD_NUMBER: _builtins.int
+    CLIENT_ADDRESS_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    LEARNER_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
+    ETCD_URL_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """Its id."""
-    state: global___MemberState.ValueType
+    state: Global___MemberState.ValueType
     """Its state."""
-    peer_address: builtins.str
+    peer_address: _builtins.str
     """Its address for peers; empty for a founding member that never ran."""
-    client_address: builtins.str
+    client_address: _builtins.str
     """Its address for clients; empty until it has run."""
-    incarnation: builtins.str
+    incarnation: _builtins.str
     """The UUID of its data directory; empty until it has run."""
-    learner: builtins.bool
+    learner: _builtins.bool
     """Whether it stays without a vote until it is promoted."""
-    priority: builtins.int
+    priority: _builtins.int
     """A healthy voter takes over from a leader with a lower priority. The default is 0."""
-    replaces: builtins.int
+    replaces: _builtins.int
     """The member whose vote it takes; 0 if none."""
-    etcd_url: builtins.str
+    etcd_url: _builtins.str
     """The URL at which it last served etcd's API; empty if it does not."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        state: global___MemberState.ValueType = ...,
-        peer_address: builtins.str = ...,
-        client_address: builtins.str = ...,
-        incarnation: builtins.str = ...,
-        learner: builtins.bool = ...,
-        priority: builtins.int = ...,
-        replaces: builtins.int = ...,
-        etcd_url: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        state: Global___MemberState.ValueType = ...,
+        peer_address: _builtins.str = ...,
+        client_address: _builtins.str = ...,
+        incarnation: _builtins.str = ...,
+        learner: _builtins.bool = ...,
+        priority: _builtins.int = ...,
+        replaces: _builtins.int = ...,
+        etcd_url: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["client_address", b"client_address", "etcd_url", b"etcd_url", "incarnation", b"incarnation", "learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "replaces", b"replaces", "state", b"state"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "etcd_url", b"etcd_url", "incarnation", b"incarnation", "learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "replaces", b"replaces", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Member = Member
+Global___Member: _TypeAlias = Member  # noqa: Y015
 
-@typing.final
-class ListMembersRequest(google.protobuf.message.Message):
+@_typing.final
+class ListMembersRequest(_message.Message):
     """Requests the members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node without asking a quorum."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMembersRequest = ListMembersRequest
+Global___ListMembersRequest: _TypeAlias = ListMembersRequest  # noqa: Y015
 
-@typing.final
-class ListMembersResponse(google.protobuf.message.Message):
+@_typing.final
+class ListMembersResponse(_message.Message):
     """The response to a ListMembersRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBERS_FIELD_NUMBER: builtins.int
-    LEADER_ID_FIELD_NUMBER: builtins.int
-    leader_id: builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    LEADER_ID_FIELD_NUMBER: _builtins.int
+    leader_id: _builtins.int
     """The leader known to the answering node; 0 is none."""
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """At most 32 members, ordered by id, without removed ones."""
 
     def __init__(
         self,
         *,
-        members: collections.abc.Iterable[global___Member] | None = ...,
-        leader_id: builtins.int = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        leader_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leader_id", b"leader_id", "members", b"members"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_id", b"leader_id", "members", b"members"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMembersResponse = ListMembersResponse
+Global___ListMembersResponse: _TypeAlias = ListMembersResponse  # noqa: Y015
 
-@typing.final
-class AddMemberRequest(google.protobuf.message.Message):
+@_typing.final
+class AddMemberRequest(_message.Message):
     """Reserves an id for a new member."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    PEER_ADDRESS_FIELD_NUMBER: builtins.int
-    LEARNER_FIELD_NUMBER: builtins.int
-    PRIORITY_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    PEER_ADDRESS_FIELD_NUMBER: _builtins.int
+    LEARNER_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """Its id, below 2^32; 0 for the smallest one that was never used."""
-    peer_address: builtins.str
+    peer_address: _builtins.str
     """The address at which peers will reach it: `host:port`, at most 512 bytes."""
-    learner: builtins.bool
+    learner: _builtins.bool
     """Whether it stays without a vote until it is promoted."""
-    priority: builtins.int
+    priority: _builtins.int
     """Its priority for leadership."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        peer_address: builtins.str = ...,
-        learner: builtins.bool = ...,
-        priority: builtins.int = ...,
-        request_id: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        peer_address: _builtins.str = ...,
+        learner: _builtins.bool = ...,
+        priority: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddMemberRequest = AddMemberRequest
+Global___AddMemberRequest: _TypeAlias = AddMemberRequest  # noqa: Y015
 
-@typing.final
-class AddMemberResponse(google.protobuf.message.Message):
+@_typing.final
+class AddMemberResponse(_message.Message):
     """The response to an AddMemberRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_FIELD_NUMBER: builtins.int
-    @property
-    def member(self) -> global___Member:
+    MEMBER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def member(self) -> Global___Member:
         """The new member."""
 
     def __init__(
         self,
         *,
-        member: global___Member | None = ...,
+        member: Global___Member | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["member", b"member"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["member", b"member"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddMemberResponse = AddMemberResponse
+Global___AddMemberResponse: _TypeAlias = AddMemberResponse  # noqa: Y015
 
-@typing.final
-class RemoveMemberRequest(google.protobuf.message.Message):
+@_typing.final
+class RemoveMemberRequest(_message.Message):
     """Removes a member."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        request_id: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node_id", b"node_id", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveMemberRequest = RemoveMemberRequest
+Global___RemoveMemberRequest: _TypeAlias = RemoveMemberRequest  # noqa: Y015
 
-@typing.final
-class RemoveMemberResponse(google.protobuf.message.Message):
+@_typing.final
+class RemoveMemberResponse(_message.Message):
     """The response to a RemoveMemberRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_FIELD_NUMBER: builtins.int
-    @property
-    def member(self) -> global___Member:
+    MEMBER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def member(self) -> Global___Member:
         """The member: leaving, or removed."""
 
     def __init__(
         self,
         *,
-        member: global___Member | None = ...,
+        member: Global___Member | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["member", b"member"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["member", b"member"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveMemberResponse = RemoveMemberResponse
+Global___RemoveMemberResponse: _TypeAlias = RemoveMemberResponse  # noqa: Y015
 
-@typing.final
-class ReplaceMemberRequest(google.protobuf.message.Message):
+@_typing.final
+class ReplaceMemberRequest(_message.Message):
     """Replaces a member by one with a new id and an empty disk. Role and priority carry over."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    PEER_ADDRESS_FIELD_NUMBER: builtins.int
-    NEW_NODE_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    PEER_ADDRESS_FIELD_NUMBER: _builtins.int
+    NEW_NODE_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    peer_address: builtins.str
+    peer_address: _builtins.str
     """The successor's address for peers; empty for that of the member."""
-    new_node_id: builtins.int
+    new_node_id: _builtins.int
     """The successor's id, below 2^32; 0 for the smallest one that was never used."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        peer_address: builtins.str = ...,
-        new_node_id: builtins.int = ...,
-        request_id: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        peer_address: _builtins.str = ...,
+        new_node_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["new_node_id", b"new_node_id", "node_id", b"node_id", "peer_address", b"peer_address", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["new_node_id", b"new_node_id", "node_id", b"node_id", "peer_address", b"peer_address", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplaceMemberRequest = ReplaceMemberRequest
+Global___ReplaceMemberRequest: _TypeAlias = ReplaceMemberRequest  # noqa: Y015
 
-@typing.final
-class ReplaceMemberResponse(google.protobuf.message.Message):
+@_typing.final
+class ReplaceMemberResponse(_message.Message):
     """The response to a ReplaceMemberRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_FIELD_NUMBER: builtins.int
-    @property
-    def member(self) -> global___Member:
+    MEMBER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def member(self) -> Global___Member:
         """The successor."""
 
     def __init__(
         self,
         *,
-        member: global___Member | None = ...,
+        member: Global___Member | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["member", b"member"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["member", b"member"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplaceMemberResponse = ReplaceMemberResponse
+Global___ReplaceMemberResponse: _TypeAlias = ReplaceMemberResponse  # noqa: Y015
 
-@typing.final
-class PromoteMemberRequest(google.protobuf.message.Message):
+@_typing.final
+class PromoteMemberRequest(_message.Message):
     """Lets a learner become a voter."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        request_id: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node_id", b"node_id", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PromoteMemberRequest = PromoteMemberRequest
+Global___PromoteMemberRequest: _TypeAlias = PromoteMemberRequest  # noqa: Y015
 
-@typing.final
-class PromoteMemberResponse(google.protobuf.message.Message):
+@_typing.final
+class PromoteMemberResponse(_message.Message):
     """The response to a PromoteMemberRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_FIELD_NUMBER: builtins.int
-    @property
-    def member(self) -> global___Member:
+    MEMBER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def member(self) -> Global___Member:
         """The member."""
 
     def __init__(
         self,
         *,
-        member: global___Member | None = ...,
+        member: Global___Member | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["member", b"member"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["member", b"member"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PromoteMemberResponse = PromoteMemberResponse
+Global___PromoteMemberResponse: _TypeAlias = PromoteMemberResponse  # noqa: Y015
 
-@typing.final
-class SetPriorityRequest(google.protobuf.message.Message):
+@_typing.final
+class SetPriorityRequest(_message.Message):
     """Sets a member's priority for leadership."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    PRIORITY_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    priority: builtins.int
+    priority: _builtins.int
     """The priority; higher ones are preferred."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        priority: builtins.int = ...,
-        request_id: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        priority: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node_id", b"node_id", "priority", b"priority", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "priority", b"priority", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPriorityRequest = SetPriorityRequest
+Global___SetPriorityRequest: _TypeAlias = SetPriorityRequest  # noqa: Y015
 
-@typing.final
-class SetPriorityResponse(google.protobuf.message.Message):
+@_typing.final
+class SetPriorityResponse(_message.Message):
     """The response to a SetPriorityRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_FIELD_NUMBER: builtins.int
-    @property
-    def member(self) -> global___Member:
+    MEMBER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def member(self) -> Global___Member:
         """The member."""
 
     def __init__(
         self,
         *,
-        member: global___Member | None = ...,
+        member: Global___Member | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["member", b"member"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["member", b"member"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPriorityResponse = SetPriorityResponse
+Global___SetPriorityResponse: _TypeAlias = SetPriorityResponse  # noqa: Y015
 
-@typing.final
-class StateHashRequest(google.protobuf.message.Message):
+@_typing.final
+class StateHashRequest(_message.Message):
     """Requests a hash of the state."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of keys to hash at; 0 for the node's newest."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StateHashRequest = StateHashRequest
+Global___StateHashRequest: _TypeAlias = StateHashRequest  # noqa: Y015
 
-@typing.final
-class StateHashResponse(google.protobuf.message.Message):
+@_typing.final
+class StateHashResponse(_message.Message):
     """The response to a StateHashRequest. On two nodes, `hash` must be equal if `revision` and
     `compact_revision` are equal, and `full_hash` if `applied_index` is equal.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    COMPACT_REVISION_FIELD_NUMBER: builtins.int
-    HASH_FIELD_NUMBER: builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: builtins.int
-    FULL_HASH_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPACT_REVISION_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    FULL_HASH_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision at which the state was hashed."""
-    compact_revision: builtins.int
+    compact_revision: _builtins.int
     """The revision up to which history was compacted."""
-    hash: builtins.str
+    hash: _builtins.str
     """The hash of all versions of all keys up to the revision, in hexadecimal."""
-    applied_index: builtins.int
+    applied_index: _builtins.int
     """The highest applied log index."""
-    full_hash: builtins.str
+    full_hash: _builtins.str
     """The hash of the whole state at `applied_index`, including events and internal data."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        revision: builtins.int = ...,
-        compact_revision: builtins.int = ...,
-        hash: builtins.str = ...,
-        applied_index: builtins.int = ...,
-        full_hash: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        compact_revision: _builtins.int = ...,
+        hash: _builtins.str = ...,
+        applied_index: _builtins.int = ...,
+        full_hash: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["applied_index", b"applied_index", "compact_revision", b"compact_revision", "full_hash", b"full_hash", "hash", b"hash", "node_id", b"node_id", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "compact_revision", b"compact_revision", "full_hash", b"full_hash", "hash", b"hash", "node_id", b"node_id", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StateHashResponse = StateHashResponse
+Global___StateHashResponse: _TypeAlias = StateHashResponse  # noqa: Y015
 
-@typing.final
-class ScrubRequest(google.protobuf.message.Message):
+@_typing.final
+class ScrubRequest(_message.Message):
     """Compares the states of the members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScrubRequest = ScrubRequest
+Global___ScrubRequest: _TypeAlias = ScrubRequest  # noqa: Y015
 
-@typing.final
-class ScrubResponse(google.protobuf.message.Message):
+@_typing.final
+class ScrubResponse(_message.Message):
     """The response to a ScrubRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    EQUAL_NODE_IDS_FIELD_NUMBER: builtins.int
-    DIFFERENCES_FIELD_NUMBER: builtins.int
-    SKIPPED_FIELD_NUMBER: builtins.int
-    DAMAGE_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    EQUAL_NODE_IDS_FIELD_NUMBER: _builtins.int
+    DIFFERENCES_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of keys at which the scrub began."""
-    rows: builtins.int
+    rows: _builtins.int
     """The number of rows that were compared."""
-    @property
-    def equal_node_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def equal_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The members whose whole states are equal; empty if fewer than two could be compared to the end. The
         only member of a cluster is listed if all its rows pass their checksums.
         """
 
-    @property
-    def differences(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StateDifference]:
+    @_builtins.property
+    def differences(self) -> _containers.RepeatedCompositeFieldContainer[Global___StateDifference]:
         """The first difference of each member that has one."""
 
-    @property
-    def skipped(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SkippedNode]:
+    @_builtins.property
+    def skipped(self) -> _containers.RepeatedCompositeFieldContainer[Global___SkippedNode]:
         """The members that were not compared to the end, which says nothing about their states."""
 
-    @property
-    def damage(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FoundDamage]:
+    @_builtins.property
+    def damage(self) -> _containers.RepeatedCompositeFieldContainer[Global___FoundDamage]:
         """The data that failed a checksum or could not be read."""
 
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        rows: builtins.int = ...,
-        equal_node_ids: collections.abc.Iterable[builtins.int] | None = ...,
-        differences: collections.abc.Iterable[global___StateDifference] | None = ...,
-        skipped: collections.abc.Iterable[global___SkippedNode] | None = ...,
-        damage: collections.abc.Iterable[global___FoundDamage] | None = ...,
+        revision: _builtins.int = ...,
+        rows: _builtins.int = ...,
+        equal_node_ids: _abc.Iterable[_builtins.int] | None = ...,
+        differences: _abc.Iterable[Global___StateDifference] | None = ...,
+        skipped: _abc.Iterable[Global___SkippedNode] | None = ...,
+        damage: _abc.Iterable[Global___FoundDamage] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["damage", b"damage", "differences", b"differences", "equal_node_ids", b"equal_node_ids", "revision", b"revision", "rows", b"rows", "skipped", b"skipped"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damage", b"damage", "differences", b"differences", "equal_node_ids", b"equal_node_ids", "revision", b"revision", "rows", b"rows", "skipped", b"skipped"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScrubResponse = ScrubResponse
+Global___ScrubResponse: _TypeAlias = ScrubResponse  # noqa: Y015
 
-@typing.final
-class FoundDamage(google.protobuf.message.Message):
+@_typing.final
+class FoundDamage(_message.Message):
     """Damage that a scrub has found on a member."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    REPAIRED_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    REPAIRED_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    message: builtins.str
+    message: _builtins.str
     """What is damaged, as text."""
-    repaired: builtins.bool
+    repaired: _builtins.bool
     """Whether the member has repaired it."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        message: builtins.str = ...,
-        repaired: builtins.bool = ...,
+        node_id: _builtins.int = ...,
+        message: _builtins.str = ...,
+        repaired: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["message", b"message", "node_id", b"node_id", "repaired", b"repaired"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "node_id", b"node_id", "repaired", b"repaired"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FoundDamage = FoundDamage
+Global___FoundDamage: _TypeAlias = FoundDamage  # noqa: Y015
 
-@typing.final
-class StateDifference(google.protobuf.message.Message):
+@_typing.final
+class StateDifference(_message.Message):
     """A row that is changed, missing or surplus on a member."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    OUTVOTED_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    ROW_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    OUTVOTED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    ROW_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    outvoted: builtins.bool
+    outvoted: _builtins.bool
     """Whether a majority of the compared members agrees on another row. If not, all are reported."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision that wrote the row; if the row has none, that at which the states were compared."""
-    key: builtins.bytes
+    key: _builtins.bytes
     """The user's key that the row belongs to, if any."""
-    position: builtins.int
+    position: _builtins.int
     """The position of the event that the row holds, if any."""
-    row: builtins.bytes
+    row: _builtins.bytes
     """The key of the row in the store. Its format is internal."""
-    message: builtins.str
+    message: _builtins.str
     """The difference and the next step, as text."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        outvoted: builtins.bool = ...,
-        revision: builtins.int = ...,
-        key: builtins.bytes = ...,
-        position: builtins.int = ...,
-        row: builtins.bytes = ...,
-        message: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        outvoted: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        position: _builtins.int = ...,
+        row: _builtins.bytes = ...,
+        message: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "message", b"message", "node_id", b"node_id", "outvoted", b"outvoted", "position", b"position", "revision", b"revision", "row", b"row"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "message", b"message", "node_id", b"node_id", "outvoted", b"outvoted", "position", b"position", "revision", b"revision", "row", b"row"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StateDifference = StateDifference
+Global___StateDifference: _TypeAlias = StateDifference  # noqa: Y015
 
-@typing.final
-class SkippedNode(google.protobuf.message.Message):
+@_typing.final
+class SkippedNode(_message.Message):
     """A member that a scrub could not compare."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The member."""
-    reason: builtins.str
+    reason: _builtins.str
     """The reason, as text."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        reason: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node_id", b"node_id", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SkippedNode = SkippedNode
+Global___SkippedNode: _TypeAlias = SkippedNode  # noqa: Y015
 
-@typing.final
-class TransferLeadershipRequest(google.protobuf.message.Message):
+@_typing.final
+class TransferLeadershipRequest(_message.Message):
     """Transfers leadership."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TARGET_ID_FIELD_NUMBER: builtins.int
-    target_id: builtins.int
+    TARGET_ID_FIELD_NUMBER: _builtins.int
+    target_id: _builtins.int
     """The node that should become the leader; 0 lets the current leader choose the most up-to-date
     one.
     """
     def __init__(
         self,
         *,
-        target_id: builtins.int = ...,
+        target_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["target_id", b"target_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["target_id", b"target_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TransferLeadershipRequest = TransferLeadershipRequest
+Global___TransferLeadershipRequest: _TypeAlias = TransferLeadershipRequest  # noqa: Y015
 
-@typing.final
-class TransferLeadershipResponse(google.protobuf.message.Message):
+@_typing.final
+class TransferLeadershipResponse(_message.Message):
     """The response to a TransferLeadershipRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEADER_ID_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    leader_id: builtins.int
+    LEADER_ID_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    leader_id: _builtins.int
     """The new leader."""
-    term: builtins.int
+    term: _builtins.int
     """Its term."""
     def __init__(
         self,
         *,
-        leader_id: builtins.int = ...,
-        term: builtins.int = ...,
+        leader_id: _builtins.int = ...,
+        term: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leader_id", b"leader_id", "term", b"term"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_id", b"leader_id", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TransferLeadershipResponse = TransferLeadershipResponse
+Global___TransferLeadershipResponse: _TypeAlias = TransferLeadershipResponse  # noqa: Y015
 
-@typing.final
-class RepairTimeRequest(google.protobuf.message.Message):
+@_typing.final
+class RepairTimeRequest(_message.Message):
     """Requests a repair of log time."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ACCEPT_JUMP_FIELD_NUMBER: builtins.int
-    accept_jump: builtins.bool
+    ACCEPT_JUMP_FIELD_NUMBER: _builtins.int
+    accept_jump: _builtins.bool
     """Instead lets log time follow a jump of the clocks (ALARM_CLOCK_JUMP). All that is due by the new time
     expires, which cannot be undone.
     """
     def __init__(
         self,
         *,
-        accept_jump: builtins.bool = ...,
+        accept_jump: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["accept_jump", b"accept_jump"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_jump", b"accept_jump"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RepairTimeRequest = RepairTimeRequest
+Global___RepairTimeRequest: _TypeAlias = RepairTimeRequest  # noqa: Y015
 
-@typing.final
-class RepairTimeResponse(google.protobuf.message.Message):
+@_typing.final
+class RepairTimeResponse(_message.Message):
     """The response to a RepairTimeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEAD_FIELD_NUMBER: builtins.int
-    ACCEPTED_JUMP_FIELD_NUMBER: builtins.int
-    @property
-    def lead(self) -> google.protobuf.duration_pb2.Duration:
+    LEAD_FIELD_NUMBER: _builtins.int
+    ACCEPTED_JUMP_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def lead(self) -> _duration_pb2.Duration:
         """How far log time was ahead of the clocks; zero if there was nothing to repair."""
 
-    @property
-    def accepted_jump(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def accepted_jump(self) -> _duration_pb2.Duration:
         """The jump that was accepted; unset if there was none."""
 
     def __init__(
         self,
         *,
-        lead: google.protobuf.duration_pb2.Duration | None = ...,
-        accepted_jump: google.protobuf.duration_pb2.Duration | None = ...,
+        lead: _duration_pb2.Duration | None = ...,
+        accepted_jump: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_jump", b"accepted_jump", "lead", b"lead"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RepairTimeResponse = RepairTimeResponse
+Global___RepairTimeResponse: _TypeAlias = RepairTimeResponse  # noqa: Y015
 
-@typing.final
-class SaveSnapshotRequest(google.protobuf.message.Message):
+@_typing.final
+class SaveSnapshotRequest(_message.Message):
     """Requests a snapshot of the state."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node without asking a quorum, for a node that is cut off."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SaveSnapshotRequest = SaveSnapshotRequest
+Global___SaveSnapshotRequest: _TypeAlias = SaveSnapshotRequest  # noqa: Y015
 
-@typing.final
-class SaveSnapshotResponse(google.protobuf.message.Message):
+@_typing.final
+class SaveSnapshotResponse(_message.Message):
     """A part of a snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HEADER_FIELD_NUMBER: builtins.int
-    CHUNK_FIELD_NUMBER: builtins.int
-    END_FIELD_NUMBER: builtins.int
-    @property
-    def header(self) -> global___SnapshotHeader:
+    HEADER_FIELD_NUMBER: _builtins.int
+    CHUNK_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> Global___SnapshotHeader:
         """The first message, once."""
 
-    @property
-    def chunk(self) -> global___SnapshotChunk:
+    @_builtins.property
+    def chunk(self) -> Global___SnapshotChunk:
         """Any number of messages, in order."""
 
-    @property
-    def end(self) -> global___SnapshotEnd:
+    @_builtins.property
+    def end(self) -> Global___SnapshotEnd:
         """The last message, once."""
 
     def __init__(
         self,
         *,
-        header: global___SnapshotHeader | None = ...,
-        chunk: global___SnapshotChunk | None = ...,
-        end: global___SnapshotEnd | None = ...,
+        header: Global___SnapshotHeader | None = ...,
+        chunk: Global___SnapshotChunk | None = ...,
+        end: Global___SnapshotEnd | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["chunk", b"chunk", "end", b"end", "header", b"header", "part", b"part"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["chunk", b"chunk", "end", b"end", "header", b"header", "part", b"part"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["part", b"part"]) -> typing.Literal["header", "chunk", "end"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "end", b"end", "header", b"header", "part", b"part"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "end", b"end", "header", b"header", "part", b"part"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["header", "chunk", "end"]  # noqa: Y015
+    _WhichOneofArgType_part: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_part) -> _WhichOneofReturnType_part | None: ...
 
-global___SaveSnapshotResponse = SaveSnapshotResponse
+Global___SaveSnapshotResponse: _TypeAlias = SaveSnapshotResponse  # noqa: Y015
 
-@typing.final
-class SnapshotHeader(google.protobuf.message.Message):
+@_typing.final
+class SnapshotHeader(_message.Message):
     """Describes the state in a snapshot. Equal states have equal headers, whichever node answers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    TIME_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.str
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
     """The cluster's id."""
-    applied_index: builtins.int
+    applied_index: _builtins.int
     """The index of the last log entry in the state."""
-    term: builtins.int
+    term: _builtins.int
     """That entry's term."""
-    revision: builtins.int
+    revision: _builtins.int
     """The newest revision of keys."""
-    position: builtins.int
+    position: _builtins.int
     """The position of the last event."""
-    version: builtins.str
+    version: _builtins.str
     """The program's version."""
-    @property
-    def time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
         """When that entry was proposed."""
 
     def __init__(
         self,
         *,
-        cluster_id: builtins.str = ...,
-        applied_index: builtins.int = ...,
-        term: builtins.int = ...,
-        time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        revision: builtins.int = ...,
-        position: builtins.int = ...,
-        version: builtins.str = ...,
+        cluster_id: _builtins.str = ...,
+        applied_index: _builtins.int = ...,
+        term: _builtins.int = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        revision: _builtins.int = ...,
+        position: _builtins.int = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["time", b"time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["applied_index", b"applied_index", "cluster_id", b"cluster_id", "position", b"position", "revision", b"revision", "term", b"term", "time", b"time", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "cluster_id", b"cluster_id", "position", b"position", "revision", b"revision", "term", b"term", "time", b"time", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SnapshotHeader = SnapshotHeader
+Global___SnapshotHeader: _TypeAlias = SnapshotHeader  # noqa: Y015
 
-@typing.final
-class SnapshotChunk(google.protobuf.message.Message):
+@_typing.final
+class SnapshotChunk(_message.Message):
     """A chunk of a snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DATA_FIELD_NUMBER: builtins.int
-    CRC32C_FIELD_NUMBER: builtins.int
-    data: builtins.bytes
+    DATA_FIELD_NUMBER: _builtins.int
+    CRC32C_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
     """The bytes, at most 256 KiB."""
-    crc32c: builtins.int
+    crc32c: _builtins.int
     """CRC32C of `data`."""
     def __init__(
         self,
         *,
-        data: builtins.bytes = ...,
-        crc32c: builtins.int = ...,
+        data: _builtins.bytes = ...,
+        crc32c: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["crc32c", b"crc32c", "data", b"data"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["crc32c", b"crc32c", "data", b"data"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SnapshotChunk = SnapshotChunk
+Global___SnapshotChunk: _TypeAlias = SnapshotChunk  # noqa: Y015
 
-@typing.final
-class SnapshotEnd(google.protobuf.message.Message):
+@_typing.final
+class SnapshotEnd(_message.Message):
     """Marks a snapshot as complete."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CHUNKS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    chunks: builtins.int
+    CHUNKS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    chunks: _builtins.int
     """The number of chunks."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The total size of the chunks in bytes."""
     def __init__(
         self,
         *,
-        chunks: builtins.int = ...,
-        bytes: builtins.int = ...,
+        chunks: _builtins.int = ...,
+        bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "chunks", b"chunks"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "chunks", b"chunks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SnapshotEnd = SnapshotEnd
+Global___SnapshotEnd: _TypeAlias = SnapshotEnd  # noqa: Y015
 
-@typing.final
-class SnapshotSummary(google.protobuf.message.Message):
+@_typing.final
+class SnapshotSummary(_message.Message):
     """The contents of a snapshot file, as reported by `quorate backup save` and `verify`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HEADER_FIELD_NUMBER: builtins.int
-    DIGEST_FIELD_NUMBER: builtins.int
-    FILE_BYTES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    SESSIONS_FIELD_NUMBER: builtins.int
-    LOCKS_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    STREAMS_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    RESTORE_FIELD_NUMBER: builtins.int
-    digest: builtins.str
+    HEADER_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    FILE_BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    LOCKS_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    STREAMS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
     """The file's digest: 32 hexadecimal digits. A cluster that was restored from this file reports
     it.
     """
-    file_bytes: builtins.int
+    file_bytes: _builtins.int
     """The file's size in bytes."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys."""
-    sessions: builtins.int
+    sessions: _builtins.int
     """The number of sessions."""
-    locks: builtins.int
+    locks: _builtins.int
     """The number of held locks."""
-    instances: builtins.int
+    instances: _builtins.int
     """The number of registered instances, including the cluster's own nodes."""
-    streams: builtins.int
+    streams: _builtins.int
     """The number of event streams."""
-    events: builtins.int
+    events: _builtins.int
     """The number of events."""
-    @property
-    def header(self) -> global___SnapshotHeader:
+    @_builtins.property
+    def header(self) -> Global___SnapshotHeader:
         """The state in the snapshot."""
 
-    @property
-    def restore(self) -> global___RestoreReport:
+    @_builtins.property
+    def restore(self) -> Global___RestoreReport:
         """What a restore with the default settings would do now."""
 
     def __init__(
         self,
         *,
-        header: global___SnapshotHeader | None = ...,
-        digest: builtins.str = ...,
-        file_bytes: builtins.int = ...,
-        keys: builtins.int = ...,
-        sessions: builtins.int = ...,
-        locks: builtins.int = ...,
-        instances: builtins.int = ...,
-        streams: builtins.int = ...,
-        events: builtins.int = ...,
-        restore: global___RestoreReport | None = ...,
+        header: Global___SnapshotHeader | None = ...,
+        digest: _builtins.str = ...,
+        file_bytes: _builtins.int = ...,
+        keys: _builtins.int = ...,
+        sessions: _builtins.int = ...,
+        locks: _builtins.int = ...,
+        instances: _builtins.int = ...,
+        streams: _builtins.int = ...,
+        events: _builtins.int = ...,
+        restore: Global___RestoreReport | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["header", b"header", "restore", b"restore"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["digest", b"digest", "events", b"events", "file_bytes", b"file_bytes", "header", b"header", "instances", b"instances", "keys", b"keys", "locks", b"locks", "restore", b"restore", "sessions", b"sessions", "streams", b"streams"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "restore", b"restore"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "events", b"events", "file_bytes", b"file_bytes", "header", b"header", "instances", b"instances", "keys", b"keys", "locks", b"locks", "restore", b"restore", "sessions", b"sessions", "streams", b"streams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SnapshotSummary = SnapshotSummary
+Global___SnapshotSummary: _TypeAlias = SnapshotSummary  # noqa: Y015
 
-@typing.final
-class RestoreReport(google.protobuf.message.Message):
+@_typing.final
+class RestoreReport(_message.Message):
     """What a restore holds back and brings back."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DIGEST_FIELD_NUMBER: builtins.int
-    SOURCE_CLUSTER_ID_FIELD_NUMBER: builtins.int
-    BACKUP_TIME_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    START_TIME_FIELD_NUMBER: builtins.int
-    RAISED_LEVEL_FIELD_NUMBER: builtins.int
-    LONGEST_TTL_FIELD_NUMBER: builtins.int
-    LOCK_WAIT_FIELD_NUMBER: builtins.int
-    LOCK_WAIT_LEFT_FIELD_NUMBER: builtins.int
-    OVERDUE_FIELD_NUMBER: builtins.int
-    USERS_FIELD_NUMBER: builtins.int
-    USER_COUNT_FIELD_NUMBER: builtins.int
-    TOKEN_COUNT_FIELD_NUMBER: builtins.int
-    digest: builtins.str
+    DIGEST_FIELD_NUMBER: _builtins.int
+    SOURCE_CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    BACKUP_TIME_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    START_TIME_FIELD_NUMBER: _builtins.int
+    RAISED_LEVEL_FIELD_NUMBER: _builtins.int
+    LONGEST_TTL_FIELD_NUMBER: _builtins.int
+    LOCK_WAIT_FIELD_NUMBER: _builtins.int
+    LOCK_WAIT_LEFT_FIELD_NUMBER: _builtins.int
+    OVERDUE_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    USER_COUNT_FIELD_NUMBER: _builtins.int
+    TOKEN_COUNT_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
     """The digest of the backup."""
-    source_cluster_id: builtins.str
+    source_cluster_id: _builtins.str
     """The cluster that the backup is of."""
-    position: builtins.int
+    position: _builtins.int
     """The position of the backup's last event. Later positions are used again."""
-    raised_level: builtins.bool
+    raised_level: _builtins.bool
     """Whether the restore has raised the backup from feature level 1. Only release 0.2 did that."""
-    user_count: builtins.int
+    user_count: _builtins.int
     """The number of these users."""
-    token_count: builtins.int
+    token_count: _builtins.int
     """The number of their tokens that are from the backup and still valid."""
-    @property
-    def backup_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def backup_time(self) -> _timestamp_pb2.Timestamp:
         """The time of the backup's last entry."""
 
-    @property
-    def start_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def start_time(self) -> _timestamp_pb2.Timestamp:
         """When the new cluster applied its first command; unset before that."""
 
-    @property
-    def longest_ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def longest_ttl(self) -> _duration_pb2.Duration:
         """The longest TTL among the backup's holders of locks, leaderships and shards; zero without any."""
 
-    @property
-    def lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_wait(self) -> _duration_pb2.Duration:
         """For how long after its start the cluster grants none of these."""
 
-    @property
-    def lock_wait_left(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_wait_left(self) -> _duration_pb2.Duration:
         """What is left of that; unset once it has ended."""
 
-    @property
-    def overdue(self) -> global___Overdue:
+    @_builtins.property
+    def overdue(self) -> Global___Overdue:
         """What the release of retention would delete now; unset once retention is released."""
 
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoredUser]:
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredUser]:
         """The users of the backup that still exist, by name; at most 1,000."""
 
     def __init__(
         self,
         *,
-        digest: builtins.str = ...,
-        source_cluster_id: builtins.str = ...,
-        backup_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        position: builtins.int = ...,
-        start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        raised_level: builtins.bool = ...,
-        longest_ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
-        lock_wait_left: google.protobuf.duration_pb2.Duration | None = ...,
-        overdue: global___Overdue | None = ...,
-        users: collections.abc.Iterable[global___RestoredUser] | None = ...,
-        user_count: builtins.int = ...,
-        token_count: builtins.int = ...,
+        digest: _builtins.str = ...,
+        source_cluster_id: _builtins.str = ...,
+        backup_time: _timestamp_pb2.Timestamp | None = ...,
+        position: _builtins.int = ...,
+        start_time: _timestamp_pb2.Timestamp | None = ...,
+        raised_level: _builtins.bool = ...,
+        longest_ttl: _duration_pb2.Duration | None = ...,
+        lock_wait: _duration_pb2.Duration | None = ...,
+        lock_wait_left: _duration_pb2.Duration | None = ...,
+        overdue: Global___Overdue | None = ...,
+        users: _abc.Iterable[Global___RestoredUser] | None = ...,
+        user_count: _builtins.int = ...,
+        token_count: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["backup_time", b"backup_time", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "start_time", b"start_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backup_time", b"backup_time", "digest", b"digest", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "position", b"position", "raised_level", b"raised_level", "source_cluster_id", b"source_cluster_id", "start_time", b"start_time", "token_count", b"token_count", "user_count", b"user_count", "users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_time", b"backup_time", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "start_time", b"start_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_time", b"backup_time", "digest", b"digest", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "position", b"position", "raised_level", b"raised_level", "source_cluster_id", b"source_cluster_id", "start_time", b"start_time", "token_count", b"token_count", "user_count", b"user_count", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreReport = RestoreReport
+Global___RestoreReport: _TypeAlias = RestoreReport  # noqa: Y015
 
-@typing.final
-class Overdue(google.protobuf.message.Message):
+@_typing.final
+class Overdue(_message.Message):
     """What is beyond its age limit."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_FIELD_NUMBER: builtins.int
-    STREAM_COUNT_FIELD_NUMBER: builtins.int
-    STREAMS_FIELD_NUMBER: builtins.int
-    COMPACTED_STREAMS_FIELD_NUMBER: builtins.int
-    KAFKA_GROUPS_FIELD_NUMBER: builtins.int
-    KAFKA_PRODUCERS_FIELD_NUMBER: builtins.int
-    DECISIONS_FIELD_NUMBER: builtins.int
-    INCOMPLETE_FIELD_NUMBER: builtins.int
-    events: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_FIELD_NUMBER: _builtins.int
+    STREAM_COUNT_FIELD_NUMBER: _builtins.int
+    STREAMS_FIELD_NUMBER: _builtins.int
+    COMPACTED_STREAMS_FIELD_NUMBER: _builtins.int
+    KAFKA_GROUPS_FIELD_NUMBER: _builtins.int
+    KAFKA_PRODUCERS_FIELD_NUMBER: _builtins.int
+    DECISIONS_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_FIELD_NUMBER: _builtins.int
+    events: _builtins.int
     """The number of events. Of a compacted stream, those that compaction has removed count too."""
-    event_bytes: builtins.int
+    event_bytes: _builtins.int
     """Their uncompressed size, in bytes."""
-    stream_count: builtins.int
+    stream_count: _builtins.int
     """The number of streams with such events."""
-    compacted_streams: builtins.int
+    compacted_streams: _builtins.int
     """The number of streams in which compaction by key would look for superseded events and tombstones."""
-    kafka_groups: builtins.int
+    kafka_groups: _builtins.int
     """The number of empty groups of Kafka's clients that would lose their offsets."""
-    kafka_producers: builtins.int
+    kafka_producers: _builtins.int
     """The number of Kafka's producers that partitions would forget."""
-    decisions: builtins.int
+    decisions: _builtins.int
     """The number of finished decisions of transactions."""
-    incomplete: builtins.bool
+    incomplete: _builtins.bool
     """Whether there was too much to count, so that the numbers are lower bounds."""
-    @property
-    def streams(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OverdueStream]:
+    @_builtins.property
+    def streams(self) -> _containers.RepeatedCompositeFieldContainer[Global___OverdueStream]:
         """The 100 streams with the most of them, in that order."""
 
     def __init__(
         self,
         *,
-        events: builtins.int = ...,
-        event_bytes: builtins.int = ...,
-        stream_count: builtins.int = ...,
-        streams: collections.abc.Iterable[global___OverdueStream] | None = ...,
-        compacted_streams: builtins.int = ...,
-        kafka_groups: builtins.int = ...,
-        kafka_producers: builtins.int = ...,
-        decisions: builtins.int = ...,
-        incomplete: builtins.bool = ...,
+        events: _builtins.int = ...,
+        event_bytes: _builtins.int = ...,
+        stream_count: _builtins.int = ...,
+        streams: _abc.Iterable[Global___OverdueStream] | None = ...,
+        compacted_streams: _builtins.int = ...,
+        kafka_groups: _builtins.int = ...,
+        kafka_producers: _builtins.int = ...,
+        decisions: _builtins.int = ...,
+        incomplete: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["compacted_streams", b"compacted_streams", "decisions", b"decisions", "event_bytes", b"event_bytes", "events", b"events", "incomplete", b"incomplete", "kafka_groups", b"kafka_groups", "kafka_producers", b"kafka_producers", "stream_count", b"stream_count", "streams", b"streams"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_streams", b"compacted_streams", "decisions", b"decisions", "event_bytes", b"event_bytes", "events", b"events", "incomplete", b"incomplete", "kafka_groups", b"kafka_groups", "kafka_producers", b"kafka_producers", "stream_count", b"stream_count", "streams", b"streams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Overdue = Overdue
+Global___Overdue: _TypeAlias = Overdue  # noqa: Y015
 
-@typing.final
-class OverdueStream(google.protobuf.message.Message):
+@_typing.final
+class OverdueStream(_message.Message):
     """A stream with events beyond its age limit."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """Its name."""
-    events: builtins.int
+    events: _builtins.int
     """The number of those events."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        events: builtins.int = ...,
+        stream: _builtins.str = ...,
+        events: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OverdueStream = OverdueStream
+Global___OverdueStream: _TypeAlias = OverdueStream  # noqa: Y015
 
-@typing.final
-class RestoredUser(google.protobuf.message.Message):
+@_typing.final
+class RestoredUser(_message.Message):
     """A user that a restore has brought back."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    TOKEN_IDS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    TOKEN_IDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    @property
-    def token_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def token_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ids of its tokens that are from the backup and still valid."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        token_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        name: _builtins.str = ...,
+        token_ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "token_ids", b"token_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "token_ids", b"token_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoredUser = RestoredUser
+Global___RestoredUser: _TypeAlias = RestoredUser  # noqa: Y015
 
-@typing.final
-class GetRestoreRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRestoreRequest(_message.Message):
     """Requests the report of the restore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRestoreRequest = GetRestoreRequest
+Global___GetRestoreRequest: _TypeAlias = GetRestoreRequest  # noqa: Y015
 
-@typing.final
-class GetRestoreResponse(google.protobuf.message.Message):
+@_typing.final
+class GetRestoreResponse(_message.Message):
     """The response to a GetRestoreRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESTORE_FIELD_NUMBER: builtins.int
-    @property
-    def restore(self) -> global___RestoreReport:
+    RESTORE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def restore(self) -> Global___RestoreReport:
         """Unset if the cluster was founded empty."""
 
     def __init__(
         self,
         *,
-        restore: global___RestoreReport | None = ...,
+        restore: Global___RestoreReport | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["restore", b"restore"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["restore", b"restore"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRestoreResponse = GetRestoreResponse
+Global___GetRestoreResponse: _TypeAlias = GetRestoreResponse  # noqa: Y015
 
-@typing.final
-class ReleaseRestoreRequest(google.protobuf.message.Message):
+@_typing.final
+class ReleaseRestoreRequest(_message.Message):
     """Ends or changes what a restore holds back."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LOCK_WAIT_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    retention: builtins.bool
+    LOCK_WAIT_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    retention: _builtins.bool
     """Whether deletion by age resumes. That cannot be undone."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
-    @property
-    def lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_wait(self) -> _duration_pb2.Duration:
         """How long from now no lock is granted, at most 7 days; zero ends the wait. Unset leaves it."""
 
     def __init__(
         self,
         *,
-        lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
-        retention: builtins.bool = ...,
-        request_id: builtins.str = ...,
+        lock_wait: _duration_pb2.Duration | None = ...,
+        retention: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock_wait", b"lock_wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lock_wait", b"lock_wait", "request_id", b"request_id", "retention", b"retention"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock_wait", b"lock_wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lock_wait", b"lock_wait", "request_id", b"request_id", "retention", b"retention"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReleaseRestoreRequest = ReleaseRestoreRequest
+Global___ReleaseRestoreRequest: _TypeAlias = ReleaseRestoreRequest  # noqa: Y015
 
-@typing.final
-class ReleaseRestoreResponse(google.protobuf.message.Message):
+@_typing.final
+class ReleaseRestoreResponse(_message.Message):
     """The response to a ReleaseRestoreRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LOCK_WAIT_LEFT_FIELD_NUMBER: builtins.int
-    HOLDS_RETENTION_FIELD_NUMBER: builtins.int
-    holds_retention: builtins.bool
+    LOCK_WAIT_LEFT_FIELD_NUMBER: _builtins.int
+    HOLDS_RETENTION_FIELD_NUMBER: _builtins.int
+    holds_retention: _builtins.bool
     """Whether the cluster still deletes nothing by age."""
-    @property
-    def lock_wait_left(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_wait_left(self) -> _duration_pb2.Duration:
         """What is left of the wait for locks; unset if it has ended."""
 
     def __init__(
         self,
         *,
-        lock_wait_left: google.protobuf.duration_pb2.Duration | None = ...,
-        holds_retention: builtins.bool = ...,
+        lock_wait_left: _duration_pb2.Duration | None = ...,
+        holds_retention: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock_wait_left", b"lock_wait_left"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["holds_retention", b"holds_retention", "lock_wait_left", b"lock_wait_left"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock_wait_left", b"lock_wait_left"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holds_retention", b"holds_retention", "lock_wait_left", b"lock_wait_left"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReleaseRestoreResponse = ReleaseRestoreResponse
+Global___ReleaseRestoreResponse: _TypeAlias = ReleaseRestoreResponse  # noqa: Y015
 
-@typing.final
-class FollowLogRequest(google.protobuf.message.Message):
+@_typing.final
+class FollowLogRequest(_message.Message):
     """Requests the committed log."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AFTER_INDEX_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    after_index: builtins.int
+    AFTER_INDEX_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    after_index: _builtins.int
     """The index of the last entry that the caller has."""
-    cluster_id: builtins.str
+    cluster_id: _builtins.str
     """The cluster that `after_index` belongs to; any other refuses with FAILED_PRECONDITION. Empty accepts any."""
     def __init__(
         self,
         *,
-        after_index: builtins.int = ...,
-        cluster_id: builtins.str = ...,
+        after_index: _builtins.int = ...,
+        cluster_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["after_index", b"after_index", "cluster_id", b"cluster_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "cluster_id", b"cluster_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FollowLogRequest = FollowLogRequest
+Global___FollowLogRequest: _TypeAlias = FollowLogRequest  # noqa: Y015
 
-@typing.final
-class FollowLogResponse(google.protobuf.message.Message):
+@_typing.final
+class FollowLogResponse(_message.Message):
     """The next entries of the log."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    COMMIT_INDEX_FIELD_NUMBER: builtins.int
-    ENTRIES_FIELD_NUMBER: builtins.int
-    TIME_OFFSET_MS_FIELD_NUMBER: builtins.int
-    CLOCK_MS_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.str
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    TIME_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
     """The cluster's id."""
-    commit_index: builtins.int
+    commit_index: _builtins.int
     """The highest index that the node knows to be committed."""
-    time_offset_ms: builtins.int
+    time_offset_ms: _builtins.int
     """How far log time is ahead of the time of day in the node's state, in milliseconds."""
-    clock_ms: builtins.int
+    clock_ms: _builtins.int
     """The node's clock, in milliseconds since the Unix epoch. A retention needs it to agree with its own."""
-    @property
-    def entries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LogEntry]:
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogEntry]:
         """Consecutive entries, up to the one that reaches 1 MiB; none if there is nothing new."""
 
     def __init__(
         self,
         *,
-        cluster_id: builtins.str = ...,
-        commit_index: builtins.int = ...,
-        entries: collections.abc.Iterable[global___LogEntry] | None = ...,
-        time_offset_ms: builtins.int = ...,
-        clock_ms: builtins.int = ...,
+        cluster_id: _builtins.str = ...,
+        commit_index: _builtins.int = ...,
+        entries: _abc.Iterable[Global___LogEntry] | None = ...,
+        time_offset_ms: _builtins.int = ...,
+        clock_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["clock_ms", b"clock_ms", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "entries", b"entries", "time_offset_ms", b"time_offset_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "entries", b"entries", "time_offset_ms", b"time_offset_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FollowLogResponse = FollowLogResponse
+Global___FollowLogResponse: _TypeAlias = FollowLogResponse  # noqa: Y015
 
-@typing.final
-class LogEntry(google.protobuf.message.Message):
+@_typing.final
+class LogEntry(_message.Message):
     """A committed entry, with all that a replay needs."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEX_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    NOOP_FIELD_NUMBER: builtins.int
-    COMMAND_FIELD_NUMBER: builtins.int
-    MEMBERSHIP_FIELD_NUMBER: builtins.int
-    index: builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    NOOP_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
     """Its index."""
-    term: builtins.int
+    term: _builtins.int
     """Its term."""
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """Its log time, in milliseconds since the Unix epoch. After RepairTime, log time is ahead of the time of day."""
-    noop: builtins.bool
+    noop: _builtins.bool
     """Always true: the first entry of a new leader."""
-    command: builtins.bytes
+    command: _builtins.bytes
     """The bytes of a command, as they were proposed. Their format is internal."""
-    @property
-    def membership(self) -> global___LogMembership:
+    @_builtins.property
+    def membership(self) -> Global___LogMembership:
         """A membership."""
 
     def __init__(
         self,
         *,
-        index: builtins.int = ...,
-        term: builtins.int = ...,
-        time_ms: builtins.int = ...,
-        noop: builtins.bool = ...,
-        command: builtins.bytes = ...,
-        membership: global___LogMembership | None = ...,
+        index: _builtins.int = ...,
+        term: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
+        noop: _builtins.bool = ...,
+        command: _builtins.bytes = ...,
+        membership: Global___LogMembership | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["command", b"command", "membership", b"membership", "noop", b"noop", "payload", b"payload"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["command", b"command", "index", b"index", "membership", b"membership", "noop", b"noop", "payload", b"payload", "term", b"term", "time_ms", b"time_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["payload", b"payload"]) -> typing.Literal["noop", "command", "membership"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "membership", b"membership", "noop", b"noop", "payload", b"payload"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "index", b"index", "membership", b"membership", "noop", b"noop", "payload", b"payload", "term", b"term", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_payload: _TypeAlias = _typing.Literal["noop", "command", "membership"]  # noqa: Y015
+    _WhichOneofArgType_payload: _TypeAlias = _typing.Literal["payload", b"payload"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_payload) -> _WhichOneofReturnType_payload | None: ...
 
-global___LogEntry = LogEntry
+Global___LogEntry: _TypeAlias = LogEntry  # noqa: Y015
 
-@typing.final
-class LogMembership(google.protobuf.message.Message):
+@_typing.final
+class LogMembership(_message.Message):
     """The members according to an entry of the log."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VOTERS_FIELD_NUMBER: builtins.int
-    OUTGOING_FIELD_NUMBER: builtins.int
-    LEARNERS_FIELD_NUMBER: builtins.int
-    @property
-    def voters(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    VOTERS_FIELD_NUMBER: _builtins.int
+    OUTGOING_FIELD_NUMBER: _builtins.int
+    LEARNERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The voters."""
 
-    @property
-    def outgoing(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def outgoing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """During a change, the earlier voters."""
 
-    @property
-    def learners(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The members without a vote."""
 
     def __init__(
         self,
         *,
-        voters: collections.abc.Iterable[builtins.int] | None = ...,
-        outgoing: collections.abc.Iterable[builtins.int] | None = ...,
-        learners: collections.abc.Iterable[builtins.int] | None = ...,
+        voters: _abc.Iterable[_builtins.int] | None = ...,
+        outgoing: _abc.Iterable[_builtins.int] | None = ...,
+        learners: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["learners", b"learners", "outgoing", b"outgoing", "voters", b"voters"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["learners", b"learners", "outgoing", b"outgoing", "voters", b"voters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LogMembership = LogMembership
+Global___LogMembership: _TypeAlias = LogMembership  # noqa: Y015
 
-@typing.final
-class Archive(google.protobuf.message.Message):
+@_typing.final
+class Archive(_message.Message):
     """What an archive has, according to its archiver."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    URL_FIELD_NUMBER: builtins.int
-    FIRST_INDEX_FIELD_NUMBER: builtins.int
-    FIRST_TIME_FIELD_NUMBER: builtins.int
-    LAST_INDEX_FIELD_NUMBER: builtins.int
-    LAST_TIME_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    BASE_INTERVAL_FIELD_NUMBER: builtins.int
-    GAPS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
+    FIRST_TIME_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    LAST_TIME_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    BASE_INTERVAL_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name: 1 to 128 bytes without control characters."""
-    url: builtins.str
+    url: _builtins.str
     """Where it is: at most 1,024 bytes, without a user, a password or a query."""
-    first_index: builtins.int
+    first_index: _builtins.int
     """The index of its oldest base. It has nothing from before that. 0 before the first base."""
-    last_index: builtins.int
+    last_index: _builtins.int
     """The index of its newest entry or base; 0 before the first base."""
-    @property
-    def first_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def first_time(self) -> _timestamp_pb2.Timestamp:
         """The time of that base: the oldest moment that it can restore."""
 
-    @property
-    def last_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def last_time(self) -> _timestamp_pb2.Timestamp:
         """The time of that entry."""
 
-    @property
-    def retention(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def retention(self) -> _duration_pb2.Duration:
         """How long it keeps a moment; unset if it deletes nothing."""
 
-    @property
-    def base_interval(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def base_interval(self) -> _duration_pb2.Duration:
         """The longest time from a change to the next base."""
 
-    @property
-    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveGap]:
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveGap]:
         """Its newest gaps, oldest first; at most 16."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        url: builtins.str = ...,
-        first_index: builtins.int = ...,
-        first_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        last_index: builtins.int = ...,
-        last_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        retention: google.protobuf.duration_pb2.Duration | None = ...,
-        base_interval: google.protobuf.duration_pb2.Duration | None = ...,
-        gaps: collections.abc.Iterable[global___ArchiveGap] | None = ...,
+        name: _builtins.str = ...,
+        url: _builtins.str = ...,
+        first_index: _builtins.int = ...,
+        first_time: _timestamp_pb2.Timestamp | None = ...,
+        last_index: _builtins.int = ...,
+        last_time: _timestamp_pb2.Timestamp | None = ...,
+        retention: _duration_pb2.Duration | None = ...,
+        base_interval: _duration_pb2.Duration | None = ...,
+        gaps: _abc.Iterable[Global___ArchiveGap] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["base_interval", b"base_interval", "first_time", b"first_time", "last_time", b"last_time", "retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["base_interval", b"base_interval", "first_index", b"first_index", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_time", b"last_time", "name", b"name", "retention", b"retention", "url", b"url"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["base_interval", b"base_interval", "first_time", b"first_time", "last_time", b"last_time", "retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base_interval", b"base_interval", "first_index", b"first_index", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_time", b"last_time", "name", b"name", "retention", b"retention", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Archive = Archive
+Global___Archive: _TypeAlias = Archive  # noqa: Y015
 
-@typing.final
-class ArchiveGap(google.protobuf.message.Message):
+@_typing.final
+class ArchiveGap(_message.Message):
     """Moments that an archive cannot restore: those between an entry and the next base."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AFTER_INDEX_FIELD_NUMBER: builtins.int
-    AFTER_TIME_FIELD_NUMBER: builtins.int
-    NEXT_INDEX_FIELD_NUMBER: builtins.int
-    NEXT_TIME_FIELD_NUMBER: builtins.int
-    after_index: builtins.int
+    AFTER_INDEX_FIELD_NUMBER: _builtins.int
+    AFTER_TIME_FIELD_NUMBER: _builtins.int
+    NEXT_INDEX_FIELD_NUMBER: _builtins.int
+    NEXT_TIME_FIELD_NUMBER: _builtins.int
+    after_index: _builtins.int
     """The last entry before the gap."""
-    next_index: builtins.int
+    next_index: _builtins.int
     """The index of the base that ends the gap."""
-    @property
-    def after_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def after_time(self) -> _timestamp_pb2.Timestamp:
         """Its time."""
 
-    @property
-    def next_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def next_time(self) -> _timestamp_pb2.Timestamp:
         """Its time."""
 
     def __init__(
         self,
         *,
-        after_index: builtins.int = ...,
-        after_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        next_index: builtins.int = ...,
-        next_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        after_index: _builtins.int = ...,
+        after_time: _timestamp_pb2.Timestamp | None = ...,
+        next_index: _builtins.int = ...,
+        next_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["after_time", b"after_time", "next_time", b"next_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["after_index", b"after_index", "after_time", b"after_time", "next_index", b"next_index", "next_time", b"next_time"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["after_time", b"after_time", "next_time", b"next_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "after_time", b"after_time", "next_index", b"next_index", "next_time", b"next_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ArchiveGap = ArchiveGap
+Global___ArchiveGap: _TypeAlias = ArchiveGap  # noqa: Y015
 
-@typing.final
-class ArchiveStatus(google.protobuf.message.Message):
+@_typing.final
+class ArchiveStatus(_message.Message):
     """An archive as the cluster sees it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ARCHIVE_FIELD_NUMBER: builtins.int
-    REPORT_TIME_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    BASE_BEGUN_INDEX_FIELD_NUMBER: builtins.int
-    base_begun_index: builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    REPORT_TIME_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    BASE_BEGUN_INDEX_FIELD_NUMBER: _builtins.int
+    base_begun_index: _builtins.int
     """The index after which the log is kept for a base that was begun; 0 if there is none."""
-    @property
-    def archive(self) -> global___Archive:
+    @_builtins.property
+    def archive(self) -> Global___Archive:
         """Its last report."""
 
-    @property
-    def report_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def report_time(self) -> _timestamp_pb2.Timestamp:
         """When that was recorded. A report without news is not recorded."""
 
-    @property
-    def lag(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lag(self) -> _duration_pb2.Duration:
         """The age of the oldest entry that it has not reported, except for reports; zero if there is none."""
 
     def __init__(
         self,
         *,
-        archive: global___Archive | None = ...,
-        report_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        lag: google.protobuf.duration_pb2.Duration | None = ...,
-        base_begun_index: builtins.int = ...,
+        archive: Global___Archive | None = ...,
+        report_time: _timestamp_pb2.Timestamp | None = ...,
+        lag: _duration_pb2.Duration | None = ...,
+        base_begun_index: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["archive", b"archive", "lag", b"lag", "report_time", b"report_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archive", b"archive", "base_begun_index", b"base_begun_index", "lag", b"lag", "report_time", b"report_time"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "lag", b"lag", "report_time", b"report_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "base_begun_index", b"base_begun_index", "lag", b"lag", "report_time", b"report_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ArchiveStatus = ArchiveStatus
+Global___ArchiveStatus: _TypeAlias = ArchiveStatus  # noqa: Y015
 
-@typing.final
-class ReportArchiveRequest(google.protobuf.message.Message):
+@_typing.final
+class ReportArchiveRequest(_message.Message):
     """Reports what an archive has."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ARCHIVE_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    BEGINS_BASE_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.str
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    BEGINS_BASE_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
     """The cluster whose log it has; any other refuses with FAILED_PRECONDITION."""
-    begins_base: builtins.bool
+    begins_base: _builtins.bool
     """Set it once before each SaveSnapshot: the members then keep the log from this report on."""
-    @property
-    def archive(self) -> global___Archive:
+    @_builtins.property
+    def archive(self) -> Global___Archive:
         """The archive. It is ignored if the record has a higher `last_index`, as another archiver may report."""
 
     def __init__(
         self,
         *,
-        archive: global___Archive | None = ...,
-        cluster_id: builtins.str = ...,
-        begins_base: builtins.bool = ...,
+        archive: Global___Archive | None = ...,
+        cluster_id: _builtins.str = ...,
+        begins_base: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["archive", b"archive"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archive", b"archive", "begins_base", b"begins_base", "cluster_id", b"cluster_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "begins_base", b"begins_base", "cluster_id", b"cluster_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportArchiveRequest = ReportArchiveRequest
+Global___ReportArchiveRequest: _TypeAlias = ReportArchiveRequest  # noqa: Y015
 
-@typing.final
-class ReportArchiveResponse(google.protobuf.message.Message):
+@_typing.final
+class ReportArchiveResponse(_message.Message):
     """The response to a ReportArchiveRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportArchiveResponse = ReportArchiveResponse
+Global___ReportArchiveResponse: _TypeAlias = ReportArchiveResponse  # noqa: Y015
 
-@typing.final
-class ListArchivesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListArchivesRequest(_message.Message):
     """Requests the archives."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node without asking a quorum."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListArchivesRequest = ListArchivesRequest
+Global___ListArchivesRequest: _TypeAlias = ListArchivesRequest  # noqa: Y015
 
-@typing.final
-class ListArchivesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListArchivesResponse(_message.Message):
     """The response to a ListArchivesRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ARCHIVES_FIELD_NUMBER: builtins.int
-    @property
-    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveStatus]:
+    ARCHIVES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def archives(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveStatus]:
         """At most 16 archives, ordered by name."""
 
     def __init__(
         self,
         *,
-        archives: collections.abc.Iterable[global___ArchiveStatus] | None = ...,
+        archives: _abc.Iterable[Global___ArchiveStatus] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["archives", b"archives"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListArchivesResponse = ListArchivesResponse
+Global___ListArchivesResponse: _TypeAlias = ListArchivesResponse  # noqa: Y015
 
-@typing.final
-class ForgetArchiveRequest(google.protobuf.message.Message):
+@_typing.final
+class ForgetArchiveRequest(_message.Message):
     """Deletes the record of an archive."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ForgetArchiveRequest = ForgetArchiveRequest
+Global___ForgetArchiveRequest: _TypeAlias = ForgetArchiveRequest  # noqa: Y015
 
-@typing.final
-class ForgetArchiveResponse(google.protobuf.message.Message):
+@_typing.final
+class ForgetArchiveResponse(_message.Message):
     """The response to a ForgetArchiveRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ForgetArchiveResponse = ForgetArchiveResponse
+Global___ForgetArchiveResponse: _TypeAlias = ForgetArchiveResponse  # noqa: Y015
 
-@typing.final
-class ObserveRequest(google.protobuf.message.Message):
+@_typing.final
+class ObserveRequest(_message.Message):
     """Requests a sample of a node's activity."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveRequest = ObserveRequest
+Global___ObserveRequest: _TypeAlias = ObserveRequest  # noqa: Y015
 
-@typing.final
-class ObserveResponse(google.protobuf.message.Message):
+@_typing.final
+class ObserveResponse(_message.Message):
     """The response to an ObserveRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class LatenciesEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class LatenciesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    STATUS_FIELD_NUMBER: builtins.int
-    BOOT_FIELD_NUMBER: builtins.int
-    UPTIME_US_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    LOG_FIELD_NUMBER: builtins.int
-    LOG_OMITTED_FIELD_NUMBER: builtins.int
-    SYNC_US_FIELD_NUMBER: builtins.int
-    MESSAGES_FIELD_NUMBER: builtins.int
-    ANSWERED_FIELD_NUMBER: builtins.int
-    FAILED_FIELD_NUMBER: builtins.int
-    LATENCIES_FIELD_NUMBER: builtins.int
-    REQUESTS_FIELD_NUMBER: builtins.int
-    LAB_FIELD_NUMBER: builtins.int
-    LINK_FAULTS_FIELD_NUMBER: builtins.int
-    NODE_FAULTS_FIELD_NUMBER: builtins.int
-    boot: builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    BOOT_FIELD_NUMBER: _builtins.int
+    UPTIME_US_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    LOG_FIELD_NUMBER: _builtins.int
+    LOG_OMITTED_FIELD_NUMBER: _builtins.int
+    SYNC_US_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    ANSWERED_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    LATENCIES_FIELD_NUMBER: _builtins.int
+    REQUESTS_FIELD_NUMBER: _builtins.int
+    LAB_FIELD_NUMBER: _builtins.int
+    LINK_FAULTS_FIELD_NUMBER: _builtins.int
+    NODE_FAULTS_FIELD_NUMBER: _builtins.int
+    boot: _builtins.int
     """Identifies this run of the node."""
-    uptime_us: builtins.int
+    uptime_us: _builtins.int
     """The time since the node started, in microseconds."""
-    log_omitted: builtins.bool
+    log_omitted: _builtins.bool
     """Whether the node was too busy to report its log."""
-    sync_us: builtins.int
+    sync_us: _builtins.int
     """The duration of the last sync of the log, or of the running one if that is longer, in
     microseconds; 0 before the first.
     """
-    answered: builtins.int
+    answered: _builtins.int
     """The requests that it has answered, including refusals such as that of a held lock."""
-    failed: builtins.int
+    failed: _builtins.int
     """The requests that failed: no quorum, overload, deadline, cancellation, internal error."""
-    lab: builtins.bool
+    lab: _builtins.bool
     """Whether the node was started with `--lab`."""
-    @property
-    def status(self) -> global___NodeStatus:
+    @_builtins.property
+    def status(self) -> Global___NodeStatus:
         """The node's status."""
 
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """The members according to the node's own state."""
 
-    @property
-    def log(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ObservedEntry]:
+    @_builtins.property
+    def log(self) -> _containers.RepeatedCompositeFieldContainer[Global___ObservedEntry]:
         """The last entries of its log that are in memory, oldest first; at most 24."""
 
-    @property
-    def messages(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MessageCount]:
+    @_builtins.property
+    def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___MessageCount]:
         """The messages that the node has received or lost. Rows for the same link and kind add up."""
 
-    @property
-    def latencies(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def latencies(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """The numbers of requests by their duration in microseconds, rounded up by at most an eighth.
         Omits streams and calls that waited for other clients.
         """
 
-    @property
-    def requests(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ObservedRequest]:
+    @_builtins.property
+    def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___ObservedRequest]:
         """A sample of the latest requests, oldest first; at most 16."""
 
-    @property
-    def link_faults(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.lab_pb2.ActiveLinkFault]:
+    @_builtins.property
+    def link_faults(self) -> _containers.RepeatedCompositeFieldContainer[_lab_pb2.ActiveLinkFault]:
         """The active faults of its links."""
 
-    @property
-    def node_faults(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.lab_pb2.ActiveNodeFault]:
+    @_builtins.property
+    def node_faults(self) -> _containers.RepeatedCompositeFieldContainer[_lab_pb2.ActiveNodeFault]:
         """The active faults of its disk and its clock."""
 
     def __init__(
         self,
         *,
-        status: global___NodeStatus | None = ...,
-        boot: builtins.int = ...,
-        uptime_us: builtins.int = ...,
-        members: collections.abc.Iterable[global___Member] | None = ...,
-        log: collections.abc.Iterable[global___ObservedEntry] | None = ...,
-        log_omitted: builtins.bool = ...,
-        sync_us: builtins.int = ...,
-        messages: collections.abc.Iterable[global___MessageCount] | None = ...,
-        answered: builtins.int = ...,
-        failed: builtins.int = ...,
-        latencies: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        requests: collections.abc.Iterable[global___ObservedRequest] | None = ...,
-        lab: builtins.bool = ...,
-        link_faults: collections.abc.Iterable[quorate.generated.lab_pb2.ActiveLinkFault] | None = ...,
-        node_faults: collections.abc.Iterable[quorate.generated.lab_pb2.ActiveNodeFault] | None = ...,
+        status: Global___NodeStatus | None = ...,
+        boot: _builtins.int = ...,
+        uptime_us: _builtins.int = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        log: _abc.Iterable[Global___ObservedEntry] | None = ...,
+        log_omitted: _builtins.bool = ...,
+        sync_us: _builtins.int = ...,
+        messages: _abc.Iterable[Global___MessageCount] | None = ...,
+        answered: _builtins.int = ...,
+        failed: _builtins.int = ...,
+        latencies: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        requests: _abc.Iterable[Global___ObservedRequest] | None = ...,
+        lab: _builtins.bool = ...,
+        link_faults: _abc.Iterable[_lab_pb2.ActiveLinkFault] | None = ...,
+        node_faults: _abc.Iterable[_lab_pb2.ActiveNodeFault] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["status", b"status"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["answered", b"answered", "boot", b"boot", "failed", b"failed", "lab", b"lab", "latencies", b"latencies", "link_faults", b"link_faults", "log", b"log", "log_omitted", b"log_omitted", "members", b"members", "messages", b"messages", "node_faults", b"node_faults", "requests", b"requests", "status", b"status", "sync_us", b"sync_us", "uptime_us", b"uptime_us"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered", b"answered", "boot", b"boot", "failed", b"failed", "lab", b"lab", "latencies", b"latencies", "link_faults", b"link_faults", "log", b"log", "log_omitted", b"log_omitted", "members", b"members", "messages", b"messages", "node_faults", b"node_faults", "requests", b"requests", "status", b"status", "sync_us", b"sync_us", "uptime_us", b"uptime_us"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveResponse = ObserveResponse
+Global___ObserveResponse: _TypeAlias = ObserveResponse  # noqa: Y015
 
-@typing.final
-class ObservedEntry(google.protobuf.message.Message):
+@_typing.final
+class ObservedEntry(_message.Message):
     """An entry of the log."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEX_FIELD_NUMBER: builtins.int
-    TERM_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    index: builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
     """Its index."""
-    term: builtins.int
+    term: _builtins.int
     """Its term."""
-    text: builtins.str
+    text: _builtins.str
     """The command, and the beginning of its key or name."""
     def __init__(
         self,
         *,
-        index: builtins.int = ...,
-        term: builtins.int = ...,
-        text: builtins.str = ...,
+        index: _builtins.int = ...,
+        term: _builtins.int = ...,
+        text: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["index", b"index", "term", b"term", "text", b"text"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "term", b"term", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObservedEntry = ObservedEntry
+Global___ObservedEntry: _TypeAlias = ObservedEntry  # noqa: Y015
 
-@typing.final
-class MessageCount(google.protobuf.message.Message):
+@_typing.final
+class MessageCount(_message.Message):
     """The messages of one kind on a directed link."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FROM_ID_FIELD_NUMBER: builtins.int
-    TO_ID_FIELD_NUMBER: builtins.int
-    KIND_FIELD_NUMBER: builtins.int
-    LOST_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    from_id: builtins.int
+    FROM_ID_FIELD_NUMBER: _builtins.int
+    TO_ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    from_id: _builtins.int
     """The sender."""
-    to_id: builtins.int
+    to_id: _builtins.int
     """The receiver."""
-    kind: quorate.generated.lab_pb2.MessageKind.ValueType
+    kind: _lab_pb2.MessageKind.ValueType
     """The kind."""
-    lost: builtins.bool
+    lost: _builtins.bool
     """Whether they were lost: to a fault, a full queue or a missing connection."""
-    count: builtins.int
+    count: _builtins.int
     """Their number."""
     def __init__(
         self,
         *,
-        from_id: builtins.int = ...,
-        to_id: builtins.int = ...,
-        kind: quorate.generated.lab_pb2.MessageKind.ValueType = ...,
-        lost: builtins.bool = ...,
-        count: builtins.int = ...,
+        from_id: _builtins.int = ...,
+        to_id: _builtins.int = ...,
+        kind: _lab_pb2.MessageKind.ValueType = ...,
+        lost: _builtins.bool = ...,
+        count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "from_id", b"from_id", "kind", b"kind", "lost", b"lost", "to_id", b"to_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "from_id", b"from_id", "kind", b"kind", "lost", b"lost", "to_id", b"to_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MessageCount = MessageCount
+Global___MessageCount: _TypeAlias = MessageCount  # noqa: Y015
 
-@typing.final
-class ObservedRequest(google.protobuf.message.Message):
+@_typing.final
+class ObservedRequest(_message.Message):
     """A completed request of a client."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ENDED_US_FIELD_NUMBER: builtins.int
-    DURATION_US_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    OK_FIELD_NUMBER: builtins.int
-    UNKNOWN_FIELD_NUMBER: builtins.int
-    ended_us: builtins.int
+    ENDED_US_FIELD_NUMBER: _builtins.int
+    DURATION_US_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    OK_FIELD_NUMBER: _builtins.int
+    UNKNOWN_FIELD_NUMBER: _builtins.int
+    ended_us: _builtins.int
     """When it ended, like `uptime_us`."""
-    duration_us: builtins.int
+    duration_us: _builtins.int
     """Its duration, in microseconds."""
-    text: builtins.str
+    text: _builtins.str
     """The method, the beginning of its key or name, and the status code."""
-    ok: builtins.bool
+    ok: _builtins.bool
     """Whether the status was OK."""
-    unknown: builtins.bool
+    unknown: _builtins.bool
     """Whether it is a change that may or may not have taken effect."""
     def __init__(
         self,
         *,
-        ended_us: builtins.int = ...,
-        duration_us: builtins.int = ...,
-        text: builtins.str = ...,
-        ok: builtins.bool = ...,
-        unknown: builtins.bool = ...,
+        ended_us: _builtins.int = ...,
+        duration_us: _builtins.int = ...,
+        text: _builtins.str = ...,
+        ok: _builtins.bool = ...,
+        unknown: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["duration_us", b"duration_us", "ended_us", b"ended_us", "ok", b"ok", "text", b"text", "unknown", b"unknown"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_us", b"duration_us", "ended_us", b"ended_us", "ok", b"ok", "text", b"text", "unknown", b"unknown"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObservedRequest = ObservedRequest
+Global___ObservedRequest: _TypeAlias = ObservedRequest  # noqa: Y015

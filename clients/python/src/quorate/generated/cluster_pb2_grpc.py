@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import cluster_pb2 as quorate_dot_cluster_dot_v1_dot_cluster__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/cluster/v1/cluster_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/cluster/v1/cluster_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class ClusterServiceStub(object):
+class ClusterServiceStub:
     """Reports the status of the nodes and performs administrative operations.
     """
 
@@ -137,7 +137,7 @@ class ClusterServiceStub(object):
                 _registered_method=True)
 
 
-class ClusterServiceServicer(object):
+class ClusterServiceServicer:
     """Reports the status of the nodes and performs administrative operations.
     """
 
@@ -418,7 +418,7 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ClusterService(object):
+class ClusterService:
     """Reports the status of the nodes and performs administrative operations.
     """
 

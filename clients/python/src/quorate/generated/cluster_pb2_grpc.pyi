@@ -3,179 +3,112 @@
 isort:skip_file
 Operation of the cluster: status, members, leadership, backups, clocks."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.cluster_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import cluster_pb2 as _cluster_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ClusterServiceStub:
     """Reports the status of the nodes and performs administrative operations."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Status: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.StatusRequest,
-        quorate.generated.cluster_pb2.StatusResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ClusterServiceAsyncStub: ...
+    Status: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StatusRequest, _cluster_pb2.StatusResponse]
     """Describes all nodes, including those that do not respond. Works without a quorum."""
-
-    ListProblems: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListProblemsRequest,
-        quorate.generated.cluster_pb2.ListProblemsResponse,
-    ]
+    ListProblems: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]
     """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
     caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
     """
-
-    Observe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ObserveRequest,
-        quorate.generated.cluster_pb2.ObserveResponse,
-    ]
+    Observe: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ObserveRequest, _cluster_pb2.ObserveResponse]
     """Describes what the answering node is doing, for the web page. Works without a quorum and under
     overload. The node counts requests and messages only for 10 s after each such call, so use the
     differences between responses with the same `boot`. Contains names and keys, never values.
     """
-
-    ListMembers: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListMembersRequest,
-        quorate.generated.cluster_pb2.ListMembersResponse,
-    ]
+    ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the members. The five calls below return once the request is committed; the leader then
     carries it out, and this list shows the progress.
     """
-
-    AddMember: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.AddMemberRequest,
-        quorate.generated.cluster_pb2.AddMemberResponse,
-    ]
+    AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
     """Reserves an id for a node that will join. Quorums do not change until the node has caught up.
     ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
     9 voters or 32 members.
     """
-
-    RemoveMember: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.RemoveMemberRequest,
-        quorate.generated.cluster_pb2.RemoveMemberResponse,
-    ]
+    RemoveMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]
     """Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
     was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
     """
-
-    ReplaceMember: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReplaceMemberRequest,
-        quorate.generated.cluster_pb2.ReplaceMemberResponse,
-    ]
+    ReplaceMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ReplaceMemberRequest, _cluster_pb2.ReplaceMemberResponse]
     """Reserves a new id for the successor of a member. Once the successor has joined and caught up,
     it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
     FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
     """
-
-    PromoteMember: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.PromoteMemberRequest,
-        quorate.generated.cluster_pb2.PromoteMemberResponse,
-    ]
+    PromoteMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PromoteMemberRequest, _cluster_pb2.PromoteMemberResponse]
     """Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
     member; FAILED_PRECONDITION above 9 voters.
     """
-
-    SetPriority: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.SetPriorityRequest,
-        quorate.generated.cluster_pb2.SetPriorityResponse,
-    ]
+    SetPriority: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetPriorityRequest, _cluster_pb2.SetPriorityResponse]
     """Sets a member's priority for leadership. NOT_FOUND for an unknown member."""
-
-    StateHash: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.StateHashRequest,
-        quorate.generated.cluster_pb2.StateHashResponse,
-    ]
+    StateHash: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StateHashRequest, _cluster_pb2.StateHashResponse]
     """Returns a hash of the answering node's state at a revision, for comparison with other nodes.
     OUT_OF_RANGE if the revision was compacted or is not applied yet.
     """
-
-    Scrub: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ScrubRequest,
-        quorate.generated.cluster_pb2.ScrubResponse,
-    ]
+    Scrub: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ScrubRequest, _cluster_pb2.ScrubResponse]
     """Compares the whole state of all members now, while writes continue, and sets or clears their
     ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
     of the response, not an error. Needs a quorum. Safe to repeat.
     """
-
-    TransferLeadership: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.TransferLeadershipRequest,
-        quorate.generated.cluster_pb2.TransferLeadershipResponse,
-    ]
+    TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
     """Transfers leadership to another node and returns once that node is the leader.
     FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over.
     """
-
-    SaveSnapshot: grpc.UnaryStreamMultiCallable[
-        quorate.generated.cluster_pb2.SaveSnapshotRequest,
-        quorate.generated.cluster_pb2.SaveSnapshotResponse,
-    ]
+    SaveSnapshot: _grpc.UnaryStreamMultiCallable[_cluster_pb2.SaveSnapshotRequest, _cluster_pb2.SaveSnapshotResponse]
     """Streams the answering node's whole state at one log index, for a backup: a header, chunks, an
     end. It includes everything that was acknowledged before the call, unless `stale` is set. A
     stream without an end is incomplete and not a valid backup. RESOURCE_EXHAUSTED if the node
     already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
     """
-
-    FollowLog: grpc.UnaryStreamMultiCallable[
-        quorate.generated.cluster_pb2.FollowLogRequest,
-        quorate.generated.cluster_pb2.FollowLogResponse,
-    ]
+    FollowLog: _grpc.UnaryStreamMultiCallable[_cluster_pb2.FollowLogRequest, _cluster_pb2.FollowLogResponse]
     """Streams the committed entries after an index, for an archive. The first response comes at once; then one
     follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
     this node's log no longer has the next entry; another node may still have it.
     """
-
-    ReportArchive: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReportArchiveRequest,
-        quorate.generated.cluster_pb2.ReportArchiveResponse,
-    ]
+    ReportArchive: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ReportArchiveRequest, _cluster_pb2.ReportArchiveResponse]
     """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
     seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
     """
-
-    ListArchives: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListArchivesRequest,
-        quorate.generated.cluster_pb2.ListArchivesResponse,
-    ]
+    ListArchives: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListArchivesRequest, _cluster_pb2.ListArchivesResponse]
     """Lists the archives that have reported."""
-
-    ForgetArchive: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ForgetArchiveRequest,
-        quorate.generated.cluster_pb2.ForgetArchiveResponse,
-    ]
+    ForgetArchive: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ForgetArchiveRequest, _cluster_pb2.ForgetArchiveResponse]
     """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
     again. NOT_FOUND for an unknown name.
     """
-
-    GetRestore: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.GetRestoreRequest,
-        quorate.generated.cluster_pb2.GetRestoreResponse,
-    ]
+    GetRestore: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetRestoreRequest, _cluster_pb2.GetRestoreResponse]
     """Describes the restore that has founded this cluster, and what it still holds back."""
-
-    ReleaseRestore: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReleaseRestoreRequest,
-        quorate.generated.cluster_pb2.ReleaseRestoreResponse,
-    ]
+    ReleaseRestore: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ReleaseRestoreRequest, _cluster_pb2.ReleaseRestoreResponse]
     """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
     a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
     """
-
-    RepairTime: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.RepairTimeRequest,
-        quorate.generated.cluster_pb2.RepairTimeResponse,
-    ]
+    RepairTime: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RepairTimeRequest, _cluster_pb2.RepairTimeResponse]
     """Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
     were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
     repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
@@ -183,164 +116,87 @@ class ClusterServiceStub:
     With `accept_jump` it moves log time forward instead, and all that is due then expires.
     """
 
-class ClusterServiceAsyncStub:
+@_typing.type_check_only
+class ClusterServiceAsyncStub(ClusterServiceStub):
     """Reports the status of the nodes and performs administrative operations."""
 
-    Status: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.StatusRequest,
-        quorate.generated.cluster_pb2.StatusResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Status: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StatusRequest, _cluster_pb2.StatusResponse]  # type: ignore[assignment]
     """Describes all nodes, including those that do not respond. Works without a quorum."""
-
-    ListProblems: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListProblemsRequest,
-        quorate.generated.cluster_pb2.ListProblemsResponse,
-    ]
+    ListProblems: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]  # type: ignore[assignment]
     """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
     caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
     """
-
-    Observe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ObserveRequest,
-        quorate.generated.cluster_pb2.ObserveResponse,
-    ]
+    Observe: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ObserveRequest, _cluster_pb2.ObserveResponse]  # type: ignore[assignment]
     """Describes what the answering node is doing, for the web page. Works without a quorum and under
     overload. The node counts requests and messages only for 10 s after each such call, so use the
     differences between responses with the same `boot`. Contains names and keys, never values.
     """
-
-    ListMembers: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListMembersRequest,
-        quorate.generated.cluster_pb2.ListMembersResponse,
-    ]
+    ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the members. The five calls below return once the request is committed; the leader then
     carries it out, and this list shows the progress.
     """
-
-    AddMember: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.AddMemberRequest,
-        quorate.generated.cluster_pb2.AddMemberResponse,
-    ]
+    AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
     """Reserves an id for a node that will join. Quorums do not change until the node has caught up.
     ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
     9 voters or 32 members.
     """
-
-    RemoveMember: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.RemoveMemberRequest,
-        quorate.generated.cluster_pb2.RemoveMemberResponse,
-    ]
+    RemoveMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]  # type: ignore[assignment]
     """Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
     was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
     """
-
-    ReplaceMember: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReplaceMemberRequest,
-        quorate.generated.cluster_pb2.ReplaceMemberResponse,
-    ]
+    ReplaceMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ReplaceMemberRequest, _cluster_pb2.ReplaceMemberResponse]  # type: ignore[assignment]
     """Reserves a new id for the successor of a member. Once the successor has joined and caught up,
     it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
     FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
     """
-
-    PromoteMember: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.PromoteMemberRequest,
-        quorate.generated.cluster_pb2.PromoteMemberResponse,
-    ]
+    PromoteMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PromoteMemberRequest, _cluster_pb2.PromoteMemberResponse]  # type: ignore[assignment]
     """Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
     member; FAILED_PRECONDITION above 9 voters.
     """
-
-    SetPriority: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.SetPriorityRequest,
-        quorate.generated.cluster_pb2.SetPriorityResponse,
-    ]
+    SetPriority: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetPriorityRequest, _cluster_pb2.SetPriorityResponse]  # type: ignore[assignment]
     """Sets a member's priority for leadership. NOT_FOUND for an unknown member."""
-
-    StateHash: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.StateHashRequest,
-        quorate.generated.cluster_pb2.StateHashResponse,
-    ]
+    StateHash: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StateHashRequest, _cluster_pb2.StateHashResponse]  # type: ignore[assignment]
     """Returns a hash of the answering node's state at a revision, for comparison with other nodes.
     OUT_OF_RANGE if the revision was compacted or is not applied yet.
     """
-
-    Scrub: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ScrubRequest,
-        quorate.generated.cluster_pb2.ScrubResponse,
-    ]
+    Scrub: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ScrubRequest, _cluster_pb2.ScrubResponse]  # type: ignore[assignment]
     """Compares the whole state of all members now, while writes continue, and sets or clears their
     ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
     of the response, not an error. Needs a quorum. Safe to repeat.
     """
-
-    TransferLeadership: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.TransferLeadershipRequest,
-        quorate.generated.cluster_pb2.TransferLeadershipResponse,
-    ]
+    TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
     """Transfers leadership to another node and returns once that node is the leader.
     FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over.
     """
-
-    SaveSnapshot: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.cluster_pb2.SaveSnapshotRequest,
-        quorate.generated.cluster_pb2.SaveSnapshotResponse,
-    ]
+    SaveSnapshot: _aio.UnaryStreamMultiCallable[_cluster_pb2.SaveSnapshotRequest, _cluster_pb2.SaveSnapshotResponse]  # type: ignore[assignment]
     """Streams the answering node's whole state at one log index, for a backup: a header, chunks, an
     end. It includes everything that was acknowledged before the call, unless `stale` is set. A
     stream without an end is incomplete and not a valid backup. RESOURCE_EXHAUSTED if the node
     already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
     """
-
-    FollowLog: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.cluster_pb2.FollowLogRequest,
-        quorate.generated.cluster_pb2.FollowLogResponse,
-    ]
+    FollowLog: _aio.UnaryStreamMultiCallable[_cluster_pb2.FollowLogRequest, _cluster_pb2.FollowLogResponse]  # type: ignore[assignment]
     """Streams the committed entries after an index, for an archive. The first response comes at once; then one
     follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
     this node's log no longer has the next entry; another node may still have it.
     """
-
-    ReportArchive: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReportArchiveRequest,
-        quorate.generated.cluster_pb2.ReportArchiveResponse,
-    ]
+    ReportArchive: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ReportArchiveRequest, _cluster_pb2.ReportArchiveResponse]  # type: ignore[assignment]
     """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
     seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
     """
-
-    ListArchives: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ListArchivesRequest,
-        quorate.generated.cluster_pb2.ListArchivesResponse,
-    ]
+    ListArchives: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListArchivesRequest, _cluster_pb2.ListArchivesResponse]  # type: ignore[assignment]
     """Lists the archives that have reported."""
-
-    ForgetArchive: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ForgetArchiveRequest,
-        quorate.generated.cluster_pb2.ForgetArchiveResponse,
-    ]
+    ForgetArchive: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ForgetArchiveRequest, _cluster_pb2.ForgetArchiveResponse]  # type: ignore[assignment]
     """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
     again. NOT_FOUND for an unknown name.
     """
-
-    GetRestore: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.GetRestoreRequest,
-        quorate.generated.cluster_pb2.GetRestoreResponse,
-    ]
+    GetRestore: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetRestoreRequest, _cluster_pb2.GetRestoreResponse]  # type: ignore[assignment]
     """Describes the restore that has founded this cluster, and what it still holds back."""
-
-    ReleaseRestore: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.ReleaseRestoreRequest,
-        quorate.generated.cluster_pb2.ReleaseRestoreResponse,
-    ]
+    ReleaseRestore: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ReleaseRestoreRequest, _cluster_pb2.ReleaseRestoreResponse]  # type: ignore[assignment]
     """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
     a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
     """
-
-    RepairTime: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.cluster_pb2.RepairTimeRequest,
-        quorate.generated.cluster_pb2.RepairTimeResponse,
-    ]
+    RepairTime: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RepairTimeRequest, _cluster_pb2.RepairTimeResponse]  # type: ignore[assignment]
     """Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
     were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
     repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
@@ -348,204 +204,204 @@ class ClusterServiceAsyncStub:
     With `accept_jump` it moves log time forward instead, and all that is due then expires.
     """
 
-class ClusterServiceServicer(metaclass=abc.ABCMeta):
+class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reports the status of the nodes and performs administrative operations."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Status(
         self,
-        request: quorate.generated.cluster_pb2.StatusRequest,
+        request: _cluster_pb2.StatusRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.StatusResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.StatusResponse]]:
+    ) -> _typing.Union[_cluster_pb2.StatusResponse, _abc.Awaitable[_cluster_pb2.StatusResponse]]:
         """Describes all nodes, including those that do not respond. Works without a quorum."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListProblems(
         self,
-        request: quorate.generated.cluster_pb2.ListProblemsRequest,
+        request: _cluster_pb2.ListProblemsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ListProblemsResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ListProblemsResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListProblemsResponse, _abc.Awaitable[_cluster_pb2.ListProblemsResponse]]:
         """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
         caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Observe(
         self,
-        request: quorate.generated.cluster_pb2.ObserveRequest,
+        request: _cluster_pb2.ObserveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ObserveResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ObserveResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ObserveResponse, _abc.Awaitable[_cluster_pb2.ObserveResponse]]:
         """Describes what the answering node is doing, for the web page. Works without a quorum and under
         overload. The node counts requests and messages only for 10 s after each such call, so use the
         differences between responses with the same `boot`. Contains names and keys, never values.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListMembers(
         self,
-        request: quorate.generated.cluster_pb2.ListMembersRequest,
+        request: _cluster_pb2.ListMembersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ListMembersResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ListMembersResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListMembersResponse, _abc.Awaitable[_cluster_pb2.ListMembersResponse]]:
         """Lists the members. The five calls below return once the request is committed; the leader then
         carries it out, and this list shows the progress.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AddMember(
         self,
-        request: quorate.generated.cluster_pb2.AddMemberRequest,
+        request: _cluster_pb2.AddMemberRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.AddMemberResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.AddMemberResponse]]:
+    ) -> _typing.Union[_cluster_pb2.AddMemberResponse, _abc.Awaitable[_cluster_pb2.AddMemberResponse]]:
         """Reserves an id for a node that will join. Quorums do not change until the node has caught up.
         ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
         9 voters or 32 members.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RemoveMember(
         self,
-        request: quorate.generated.cluster_pb2.RemoveMemberRequest,
+        request: _cluster_pb2.RemoveMemberRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.RemoveMemberResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.RemoveMemberResponse]]:
+    ) -> _typing.Union[_cluster_pb2.RemoveMemberResponse, _abc.Awaitable[_cluster_pb2.RemoveMemberResponse]]:
         """Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
         was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReplaceMember(
         self,
-        request: quorate.generated.cluster_pb2.ReplaceMemberRequest,
+        request: _cluster_pb2.ReplaceMemberRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ReplaceMemberResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReplaceMemberResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ReplaceMemberResponse, _abc.Awaitable[_cluster_pb2.ReplaceMemberResponse]]:
         """Reserves a new id for the successor of a member. Once the successor has joined and caught up,
         it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
         FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PromoteMember(
         self,
-        request: quorate.generated.cluster_pb2.PromoteMemberRequest,
+        request: _cluster_pb2.PromoteMemberRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.PromoteMemberResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.PromoteMemberResponse]]:
+    ) -> _typing.Union[_cluster_pb2.PromoteMemberResponse, _abc.Awaitable[_cluster_pb2.PromoteMemberResponse]]:
         """Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
         member; FAILED_PRECONDITION above 9 voters.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetPriority(
         self,
-        request: quorate.generated.cluster_pb2.SetPriorityRequest,
+        request: _cluster_pb2.SetPriorityRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.SetPriorityResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.SetPriorityResponse]]:
+    ) -> _typing.Union[_cluster_pb2.SetPriorityResponse, _abc.Awaitable[_cluster_pb2.SetPriorityResponse]]:
         """Sets a member's priority for leadership. NOT_FOUND for an unknown member."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def StateHash(
         self,
-        request: quorate.generated.cluster_pb2.StateHashRequest,
+        request: _cluster_pb2.StateHashRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.StateHashResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.StateHashResponse]]:
+    ) -> _typing.Union[_cluster_pb2.StateHashResponse, _abc.Awaitable[_cluster_pb2.StateHashResponse]]:
         """Returns a hash of the answering node's state at a revision, for comparison with other nodes.
         OUT_OF_RANGE if the revision was compacted or is not applied yet.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Scrub(
         self,
-        request: quorate.generated.cluster_pb2.ScrubRequest,
+        request: _cluster_pb2.ScrubRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ScrubResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ScrubResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ScrubResponse, _abc.Awaitable[_cluster_pb2.ScrubResponse]]:
         """Compares the whole state of all members now, while writes continue, and sets or clears their
         ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
         of the response, not an error. Needs a quorum. Safe to repeat.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TransferLeadership(
         self,
-        request: quorate.generated.cluster_pb2.TransferLeadershipRequest,
+        request: _cluster_pb2.TransferLeadershipRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.TransferLeadershipResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.TransferLeadershipResponse]]:
+    ) -> _typing.Union[_cluster_pb2.TransferLeadershipResponse, _abc.Awaitable[_cluster_pb2.TransferLeadershipResponse]]:
         """Transfers leadership to another node and returns once that node is the leader.
         FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SaveSnapshot(
         self,
-        request: quorate.generated.cluster_pb2.SaveSnapshotRequest,
+        request: _cluster_pb2.SaveSnapshotRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.cluster_pb2.SaveSnapshotResponse], collections.abc.AsyncIterator[quorate.generated.cluster_pb2.SaveSnapshotResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.SaveSnapshotResponse], _abc.AsyncIterator[_cluster_pb2.SaveSnapshotResponse]]:
         """Streams the answering node's whole state at one log index, for a backup: a header, chunks, an
         end. It includes everything that was acknowledged before the call, unless `stale` is set. A
         stream without an end is incomplete and not a valid backup. RESOURCE_EXHAUSTED if the node
         already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def FollowLog(
         self,
-        request: quorate.generated.cluster_pb2.FollowLogRequest,
+        request: _cluster_pb2.FollowLogRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.cluster_pb2.FollowLogResponse], collections.abc.AsyncIterator[quorate.generated.cluster_pb2.FollowLogResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.FollowLogResponse], _abc.AsyncIterator[_cluster_pb2.FollowLogResponse]]:
         """Streams the committed entries after an index, for an archive. The first response comes at once; then one
         follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
         this node's log no longer has the next entry; another node may still have it.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReportArchive(
         self,
-        request: quorate.generated.cluster_pb2.ReportArchiveRequest,
+        request: _cluster_pb2.ReportArchiveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ReportArchiveResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReportArchiveResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ReportArchiveResponse, _abc.Awaitable[_cluster_pb2.ReportArchiveResponse]]:
         """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
         seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListArchives(
         self,
-        request: quorate.generated.cluster_pb2.ListArchivesRequest,
+        request: _cluster_pb2.ListArchivesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ListArchivesResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ListArchivesResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListArchivesResponse, _abc.Awaitable[_cluster_pb2.ListArchivesResponse]]:
         """Lists the archives that have reported."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ForgetArchive(
         self,
-        request: quorate.generated.cluster_pb2.ForgetArchiveRequest,
+        request: _cluster_pb2.ForgetArchiveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ForgetArchiveResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ForgetArchiveResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ForgetArchiveResponse, _abc.Awaitable[_cluster_pb2.ForgetArchiveResponse]]:
         """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
         again. NOT_FOUND for an unknown name.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetRestore(
         self,
-        request: quorate.generated.cluster_pb2.GetRestoreRequest,
+        request: _cluster_pb2.GetRestoreRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.GetRestoreResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.GetRestoreResponse]]:
+    ) -> _typing.Union[_cluster_pb2.GetRestoreResponse, _abc.Awaitable[_cluster_pb2.GetRestoreResponse]]:
         """Describes the restore that has founded this cluster, and what it still holds back."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReleaseRestore(
         self,
-        request: quorate.generated.cluster_pb2.ReleaseRestoreRequest,
+        request: _cluster_pb2.ReleaseRestoreRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.ReleaseRestoreResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReleaseRestoreResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ReleaseRestoreResponse, _abc.Awaitable[_cluster_pb2.ReleaseRestoreResponse]]:
         """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
         a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RepairTime(
         self,
-        request: quorate.generated.cluster_pb2.RepairTimeRequest,
+        request: _cluster_pb2.RepairTimeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.cluster_pb2.RepairTimeResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.RepairTimeResponse]]:
+    ) -> _typing.Union[_cluster_pb2.RepairTimeResponse, _abc.Awaitable[_cluster_pb2.RepairTimeResponse]]:
         """Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
         were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
@@ -553,4 +409,4 @@ class ClusterServiceServicer(metaclass=abc.ABCMeta):
         With `accept_jump` it moves log time forward instead, and all that is due then expires.
         """
 
-def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,29 +3,29 @@
 isort:skip_file
 Configuration as named documents with versions, an optional schema and a history."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Format:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _FormatEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Format.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _FormatEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Format.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     FORMAT_UNSPECIFIED: _Format.ValueType  # 0
     """Not allowed."""
     FORMAT_TEXT: _Format.ValueType  # 1
@@ -50,558 +50,634 @@ FORMAT_TOML: Format.ValueType  # 3
 """TOML. For a schema, dates and times are strings."""
 FORMAT_YAML: Format.ValueType  # 4
 """One document of YAML 1.2."""
-global___Format = Format
+Global___Format: _TypeAlias = Format  # noqa: Y015
 
-@typing.final
-class Document(google.protobuf.message.Message):
+@_typing.final
+class Document(_message.Message):
     """One version of a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    FORMAT_FIELD_NUMBER: builtins.int
-    CONTENT_FIELD_NUMBER: builtins.int
-    SCHEMA_FIELD_NUMBER: builtins.int
-    AUTHOR_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    PUBLISH_TIME_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    SCHEMA_REVISION_FIELD_NUMBER: builtins.int
-    RESTORED_VERSION_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    PUBLISH_TIME_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SCHEMA_REVISION_FIELD_NUMBER: _builtins.int
+    RESTORED_VERSION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name."""
-    version: builtins.int
+    version: _builtins.int
     """Counts the versions of this document, from 1."""
-    format: global___Format.ValueType
+    format: Global___Format.ValueType
     """The syntax of the content."""
-    content: builtins.str
+    content: _builtins.str
     """The text as it was published. Omitted by History and List."""
-    schema: builtins.str
+    schema: _builtins.str
     """The JSON Schema that the content satisfies; empty if there is none. Omitted by History and List."""
-    author: builtins.str
+    author: _builtins.str
     """Who published it: the caller's user. Without a credential, it is what the client has claimed."""
-    comment: builtins.str
+    comment: _builtins.str
     """Why it was published."""
-    revision: builtins.int
+    revision: _builtins.int
     """The coordination revision that published it."""
-    schema_revision: builtins.int
+    schema_revision: _builtins.int
     """The revision that set the schema; 0 if there is no schema."""
-    restored_version: builtins.int
+    restored_version: _builtins.int
     """The version that a rollback has restored; 0 if this is no rollback."""
-    @property
-    def publish_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def publish_time(self) -> _timestamp_pb2.Timestamp:
         """When it was published."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        version: builtins.int = ...,
-        format: global___Format.ValueType = ...,
-        content: builtins.str = ...,
-        schema: builtins.str = ...,
-        author: builtins.str = ...,
-        comment: builtins.str = ...,
-        publish_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        revision: builtins.int = ...,
-        schema_revision: builtins.int = ...,
-        restored_version: builtins.int = ...,
+        name: _builtins.str = ...,
+        version: _builtins.int = ...,
+        format: Global___Format.ValueType = ...,
+        content: _builtins.str = ...,
+        schema: _builtins.str = ...,
+        author: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        publish_time: _timestamp_pb2.Timestamp | None = ...,
+        revision: _builtins.int = ...,
+        schema_revision: _builtins.int = ...,
+        restored_version: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["publish_time", b"publish_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["author", b"author", "comment", b"comment", "content", b"content", "format", b"format", "name", b"name", "publish_time", b"publish_time", "restored_version", b"restored_version", "revision", b"revision", "schema", b"schema", "schema_revision", b"schema_revision", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["publish_time", b"publish_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "comment", b"comment", "content", b"content", "format", b"format", "name", b"name", "publish_time", b"publish_time", "restored_version", b"restored_version", "revision", b"revision", "schema", b"schema", "schema_revision", b"schema_revision", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Document = Document
+Global___Document: _TypeAlias = Document  # noqa: Y015
 
-@typing.final
-class PublishRequest(google.protobuf.message.Message):
+@_typing.final
+class PublishRequest(_message.Message):
     """Publishes a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FORMAT_FIELD_NUMBER: builtins.int
-    CONTENT_FIELD_NUMBER: builtins.int
-    SCHEMA_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    AUTHOR_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name: 1 to 256 bytes."""
-    format: global___Format.ValueType
+    format: Global___Format.ValueType
     """The syntax of the content. Required."""
-    content: builtins.str
+    content: _builtins.str
     """The text: at most 512 KiB, nested at most 32 levels deep."""
-    schema: builtins.str
+    schema: _builtins.str
     """A JSON Schema for this and later versions, as JSON of at most 64 KiB. If absent, the current
     schema applies; if empty, the schema is removed.
     """
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """The version that the document must have; 0 if it must not exist. If absent, any."""
-    author: builtins.str
+    author: _builtins.str
     """Who publishes it: at most 256 bytes. With a credential, the caller's user replaces it."""
-    comment: builtins.str
+    comment: _builtins.str
     """Why: at most 1,024 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        format: global___Format.ValueType = ...,
-        content: builtins.str = ...,
-        schema: builtins.str | None = ...,
-        expected_version: builtins.int | None = ...,
-        author: builtins.str = ...,
-        comment: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        format: Global___Format.ValueType = ...,
+        content: _builtins.str = ...,
+        schema: _builtins.str | None = ...,
+        expected_version: _builtins.int | None = ...,
+        author: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "_schema", b"_schema", "expected_version", b"expected_version", "schema", b"schema"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "_schema", b"_schema", "author", b"author", "comment", b"comment", "content", b"content", "expected_version", b"expected_version", "format", b"format", "name", b"name", "request_id", b"request_id", "schema", b"schema"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_expected_version", b"_expected_version"]) -> typing.Literal["expected_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_schema", b"_schema"]) -> typing.Literal["schema"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "_schema", b"_schema", "expected_version", b"expected_version", "schema", b"schema"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "_schema", b"_schema", "author", b"author", "comment", b"comment", "content", b"content", "expected_version", b"expected_version", "format", b"format", "name", b"name", "request_id", b"request_id", "schema", b"schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+    _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+    _WhichOneofReturnType__schema: _TypeAlias = _typing.Literal["schema"]  # noqa: Y015
+    _WhichOneofArgType__schema: _TypeAlias = _typing.Literal["_schema", b"_schema"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schema) -> _WhichOneofReturnType__schema | None: ...
 
-global___PublishRequest = PublishRequest
+Global___PublishRequest: _TypeAlias = PublishRequest  # noqa: Y015
 
-@typing.final
-class PublishResponse(google.protobuf.message.Message):
+@_typing.final
+class PublishResponse(_message.Message):
     """The result of publishing."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    UNCHANGED_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    UNCHANGED_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The version of the document now."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of that version."""
-    unchanged: builtins.bool
+    unchanged: _builtins.bool
     """Whether the document had this content, format and schema already, so that no version was added."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
-        revision: builtins.int = ...,
-        unchanged: builtins.bool = ...,
+        version: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        unchanged: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision", "unchanged", b"unchanged", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "unchanged", b"unchanged", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishResponse = PublishResponse
+Global___PublishResponse: _TypeAlias = PublishResponse  # noqa: Y015
 
-@typing.final
-class RollbackRequest(google.protobuf.message.Message):
+@_typing.final
+class RollbackRequest(_message.Message):
     """Publishes an earlier version again."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    WITH_SCHEMA_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    AUTHOR_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    WITH_SCHEMA_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The document."""
-    version: builtins.int
+    version: _builtins.int
     """The version to restore; at least 1."""
-    with_schema: builtins.bool
+    with_schema: _builtins.bool
     """Whether to restore the schema of that version too. Otherwise the current schema applies."""
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """As in PublishRequest."""
-    author: builtins.str
+    author: _builtins.str
     """As in PublishRequest."""
-    comment: builtins.str
+    comment: _builtins.str
     """As in PublishRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        version: builtins.int = ...,
-        with_schema: builtins.bool = ...,
-        expected_version: builtins.int | None = ...,
-        author: builtins.str = ...,
-        comment: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        version: _builtins.int = ...,
+        with_schema: _builtins.bool = ...,
+        expected_version: _builtins.int | None = ...,
+        author: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "author", b"author", "comment", b"comment", "expected_version", b"expected_version", "name", b"name", "request_id", b"request_id", "version", b"version", "with_schema", b"with_schema"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_expected_version", b"_expected_version"]) -> typing.Literal["expected_version"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "author", b"author", "comment", b"comment", "expected_version", b"expected_version", "name", b"name", "request_id", b"request_id", "version", b"version", "with_schema", b"with_schema"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+    _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
 
-global___RollbackRequest = RollbackRequest
+Global___RollbackRequest: _TypeAlias = RollbackRequest  # noqa: Y015
 
-@typing.final
-class RollbackResponse(google.protobuf.message.Message):
+@_typing.final
+class RollbackResponse(_message.Message):
     """The result of a rollback."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    UNCHANGED_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    UNCHANGED_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The version of the document now."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of that version."""
-    unchanged: builtins.bool
+    unchanged: _builtins.bool
     """As in PublishResponse."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
-        revision: builtins.int = ...,
-        unchanged: builtins.bool = ...,
+        version: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        unchanged: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision", "unchanged", b"unchanged", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "unchanged", b"unchanged", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RollbackResponse = RollbackResponse
+Global___RollbackResponse: _TypeAlias = RollbackResponse  # noqa: Y015
 
-@typing.final
-class DeleteRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRequest(_message.Message):
     """Deletes a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The document."""
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """As in PublishRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        expected_version: builtins.int | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        expected_version: _builtins.int | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "name", b"name", "request_id", b"request_id"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_expected_version", b"_expected_version"]) -> typing.Literal["expected_version"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version", "expected_version", b"expected_version", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+    _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
 
-global___DeleteRequest = DeleteRequest
+Global___DeleteRequest: _TypeAlias = DeleteRequest  # noqa: Y015
 
-@typing.final
-class DeleteResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteResponse(_message.Message):
     """The result of a deletion."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the deletion."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResponse = DeleteResponse
+Global___DeleteResponse: _TypeAlias = DeleteResponse  # noqa: Y015
 
-@typing.final
-class GetRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRequest(_message.Message):
     """Reads a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The document."""
-    version: builtins.int
+    version: _builtins.int
     """The version; 0 for the newest."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        version: builtins.int = ...,
-        stale: builtins.bool = ...,
+        name: _builtins.str = ...,
+        version: _builtins.int = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "stale", b"stale", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale", b"stale", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRequest = GetRequest
+Global___GetRequest: _TypeAlias = GetRequest  # noqa: Y015
 
-@typing.final
-class GetResponse(google.protobuf.message.Message):
+@_typing.final
+class GetResponse(_message.Message):
     """A document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DOCUMENT_FIELD_NUMBER: builtins.int
-    @property
-    def document(self) -> global___Document:
+    DOCUMENT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def document(self) -> Global___Document:
         """The requested version."""
 
     def __init__(
         self,
         *,
-        document: global___Document | None = ...,
+        document: Global___Document | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["document", b"document"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["document", b"document"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetResponse = GetResponse
+Global___GetResponse: _TypeAlias = GetResponse  # noqa: Y015
 
-@typing.final
-class HistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class HistoryRequest(_message.Message):
     """Reads the history of a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The document."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stale: builtins.bool = ...,
+        name: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HistoryRequest = HistoryRequest
+Global___HistoryRequest: _TypeAlias = HistoryRequest  # noqa: Y015
 
-@typing.final
-class HistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class HistoryResponse(_message.Message):
     """The history of a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSIONS_FIELD_NUMBER: builtins.int
-    @property
-    def versions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Document]:
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Document]:
         """At most 100 versions, newest first, without content and schema."""
 
     def __init__(
         self,
         *,
-        versions: collections.abc.Iterable[global___Document] | None = ...,
+        versions: _abc.Iterable[Global___Document] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["versions", b"versions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HistoryResponse = HistoryResponse
+Global___HistoryResponse: _TypeAlias = HistoryResponse  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Lists documents."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Only names that start with this."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most documents in the page; 0 or more than 1,000 means 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """A page of documents."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DOCUMENTS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    DOCUMENTS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty if this is the last page."""
-    @property
-    def documents(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Document]:
+    @_builtins.property
+    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Document]:
         """The newest versions, without content and schema."""
 
     def __init__(
         self,
         *,
-        documents: collections.abc.Iterable[global___Document] | None = ...,
-        next_page_token: builtins.str = ...,
+        documents: _abc.Iterable[Global___Document] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["documents", b"documents", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Watches documents."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The document, which need not exist yet."""
-    prefix: builtins.bool
+    prefix: _builtins.bool
     """Whether to watch all documents whose names start with `name`."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        prefix: builtins.bool = ...,
+        name: _builtins.str = ...,
+        prefix: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """Changes of documents."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """All changes up to this revision were delivered; 0 while the current documents are delivered."""
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Whether the reader has the current state now."""
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Whether the reader was too slow for live changes, and continues with stored ones."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___DocumentEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DocumentEvent]:
         """The changes, in order."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___DocumentEvent] | None = ...,
-        revision: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
+        events: _abc.Iterable[Global___DocumentEvent] | None = ...,
+        revision: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
-@typing.final
-class DocumentEvent(google.protobuf.message.Message):
+@_typing.final
+class DocumentEvent(_message.Message):
     """A change of a document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DOCUMENT_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DOCUMENT_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the document was deleted."""
-    @property
-    def document(self) -> global___Document:
+    @_builtins.property
+    def document(self) -> Global___Document:
         """The new version; after a deletion, only the name and the revision."""
 
     def __init__(
         self,
         *,
-        document: global___Document | None = ...,
-        deleted: builtins.bool = ...,
+        document: Global___Document | None = ...,
+        deleted: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["document", b"document"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "document", b"document"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "document", b"document"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DocumentEvent = DocumentEvent
+Global___DocumentEvent: _TypeAlias = DocumentEvent  # noqa: Y015
 
-@typing.final
-class EffectiveRequest(google.protobuf.message.Message):
+@_typing.final
+class EffectiveRequest(_message.Message):
     """Asks a node for its settings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EffectiveRequest = EffectiveRequest
+Global___EffectiveRequest: _TypeAlias = EffectiveRequest  # noqa: Y015
 
-@typing.final
-class EffectiveResponse(google.protobuf.message.Message):
+@_typing.final
+class EffectiveResponse(_message.Message):
     """The settings of a node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    SETTINGS_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node."""
-    error: builtins.str
+    error: _builtins.str
     """Why the node's file is rejected at present; empty if it is valid."""
-    @property
-    def settings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Setting]:
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Setting]:
         """All settings, ordered by name. Empty if the node runs inside another program."""
 
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        settings: collections.abc.Iterable[global___Setting] | None = ...,
-        error: builtins.str = ...,
+        node_id: _builtins.int = ...,
+        settings: _abc.Iterable[Global___Setting] | None = ...,
+        error: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "node_id", b"node_id", "settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "node_id", b"node_id", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EffectiveResponse = EffectiveResponse
+Global___EffectiveResponse: _TypeAlias = EffectiveResponse  # noqa: Y015
 
-@typing.final
-class Setting(google.protobuf.message.Message):
+@_typing.final
+class Setting(_message.Message):
     """A setting of a node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    SOURCE_FIELD_NUMBER: builtins.int
-    RELOADABLE_FIELD_NUMBER: builtins.int
-    PENDING_VALUE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    RELOADABLE_FIELD_NUMBER: _builtins.int
+    PENDING_VALUE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its key in the configuration file."""
-    value: builtins.str
+    value: _builtins.str
     """The value in use."""
-    source: builtins.str
+    source: _builtins.str
     """Where that value comes from: `default`, `file PATH`, `variable NAME` or `flag`."""
-    reloadable: builtins.bool
+    reloadable: _builtins.bool
     """Whether it can change while the node runs."""
-    pending_value: builtins.str
+    pending_value: _builtins.str
     """Another value, which takes effect with the next restart."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: builtins.str = ...,
-        source: builtins.str = ...,
-        reloadable: builtins.bool = ...,
-        pending_value: builtins.str | None = ...,
+        name: _builtins.str = ...,
+        value: _builtins.str = ...,
+        source: _builtins.str = ...,
+        reloadable: _builtins.bool = ...,
+        pending_value: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_pending_value", b"_pending_value", "pending_value", b"pending_value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_pending_value", b"_pending_value", "name", b"name", "pending_value", b"pending_value", "reloadable", b"reloadable", "source", b"source", "value", b"value"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_pending_value", b"_pending_value"]) -> typing.Literal["pending_value"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pending_value", b"_pending_value", "pending_value", b"pending_value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pending_value", b"_pending_value", "name", b"name", "pending_value", b"pending_value", "reloadable", b"reloadable", "source", b"source", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pending_value: _TypeAlias = _typing.Literal["pending_value"]  # noqa: Y015
+    _WhichOneofArgType__pending_value: _TypeAlias = _typing.Literal["_pending_value", b"_pending_value"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pending_value) -> _WhichOneofReturnType__pending_value | None: ...
 
-global___Setting = Setting
+Global___Setting: _TypeAlias = Setting  # noqa: Y015

@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import config_pb2 as quorate_dot_config_dot_v1_dot_config__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/config/v1/config_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/config/v1/config_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class ConfigServiceStub(object):
+class ConfigServiceStub:
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """
@@ -78,7 +78,7 @@ class ConfigServiceStub(object):
                 _registered_method=True)
 
 
-class ConfigServiceServicer(object):
+class ConfigServiceServicer:
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """
@@ -193,7 +193,7 @@ def add_ConfigServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ConfigService(object):
+class ConfigService:
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """

@@ -3,212 +3,164 @@
 isort:skip_file
 Configuration as named documents with versions, an optional schema and a history."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.config_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import config_pb2 as _config_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ConfigServiceStub:
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Publish: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.PublishRequest,
-        quorate.generated.config_pb2.PublishResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ConfigServiceAsyncStub: ...
+    Publish: _grpc.UnaryUnaryMultiCallable[_config_pb2.PublishRequest, _config_pb2.PublishResponse]
     """Stores the next version of a document. INVALID_ARGUMENT if it does not parse or violates its
     schema; ABORTED if the document is not at the expected version.
     """
-
-    Rollback: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.RollbackRequest,
-        quorate.generated.config_pb2.RollbackResponse,
-    ]
+    Rollback: _grpc.UnaryUnaryMultiCallable[_config_pb2.RollbackRequest, _config_pb2.RollbackResponse]
     """Publishes the content of an earlier version as the next version. NOT_FOUND if that version is not
     kept; otherwise as Publish.
     """
-
-    Delete: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.DeleteRequest,
-        quorate.generated.config_pb2.DeleteResponse,
-    ]
+    Delete: _grpc.UnaryUnaryMultiCallable[_config_pb2.DeleteRequest, _config_pb2.DeleteResponse]
     """Deletes a document with its history and schema. If it is published again, it continues with the
     next version, so that a version never refers to two contents.
     """
-
-    Get: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.GetRequest,
-        quorate.generated.config_pb2.GetResponse,
-    ]
+    Get: _grpc.UnaryUnaryMultiCallable[_config_pb2.GetRequest, _config_pb2.GetResponse]
     """Returns one version of a document, or NOT_FOUND."""
-
-    History: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.HistoryRequest,
-        quorate.generated.config_pb2.HistoryResponse,
-    ]
+    History: _grpc.UnaryUnaryMultiCallable[_config_pb2.HistoryRequest, _config_pb2.HistoryResponse]
     """Describes the kept versions of a document, or returns NOT_FOUND."""
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.ListRequest,
-        quorate.generated.config_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_config_pb2.ListRequest, _config_pb2.ListResponse]
     """Describes the newest versions of documents, ordered by name."""
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        quorate.generated.config_pb2.WatchRequest,
-        quorate.generated.config_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_config_pb2.WatchRequest, _config_pb2.WatchResponse]
     """Streams the current documents, then each change."""
-
-    Effective: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.EffectiveRequest,
-        quorate.generated.config_pb2.EffectiveResponse,
-    ]
+    Effective: _grpc.UnaryUnaryMultiCallable[_config_pb2.EffectiveRequest, _config_pb2.EffectiveResponse]
     """Returns the settings of the node that answers, with their sources. Works without a quorum."""
 
-class ConfigServiceAsyncStub:
+@_typing.type_check_only
+class ConfigServiceAsyncStub(ConfigServiceStub):
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """
 
-    Publish: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.PublishRequest,
-        quorate.generated.config_pb2.PublishResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Publish: _aio.UnaryUnaryMultiCallable[_config_pb2.PublishRequest, _config_pb2.PublishResponse]  # type: ignore[assignment]
     """Stores the next version of a document. INVALID_ARGUMENT if it does not parse or violates its
     schema; ABORTED if the document is not at the expected version.
     """
-
-    Rollback: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.RollbackRequest,
-        quorate.generated.config_pb2.RollbackResponse,
-    ]
+    Rollback: _aio.UnaryUnaryMultiCallable[_config_pb2.RollbackRequest, _config_pb2.RollbackResponse]  # type: ignore[assignment]
     """Publishes the content of an earlier version as the next version. NOT_FOUND if that version is not
     kept; otherwise as Publish.
     """
-
-    Delete: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.DeleteRequest,
-        quorate.generated.config_pb2.DeleteResponse,
-    ]
+    Delete: _aio.UnaryUnaryMultiCallable[_config_pb2.DeleteRequest, _config_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes a document with its history and schema. If it is published again, it continues with the
     next version, so that a version never refers to two contents.
     """
-
-    Get: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.GetRequest,
-        quorate.generated.config_pb2.GetResponse,
-    ]
+    Get: _aio.UnaryUnaryMultiCallable[_config_pb2.GetRequest, _config_pb2.GetResponse]  # type: ignore[assignment]
     """Returns one version of a document, or NOT_FOUND."""
-
-    History: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.HistoryRequest,
-        quorate.generated.config_pb2.HistoryResponse,
-    ]
+    History: _aio.UnaryUnaryMultiCallable[_config_pb2.HistoryRequest, _config_pb2.HistoryResponse]  # type: ignore[assignment]
     """Describes the kept versions of a document, or returns NOT_FOUND."""
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.ListRequest,
-        quorate.generated.config_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_config_pb2.ListRequest, _config_pb2.ListResponse]  # type: ignore[assignment]
     """Describes the newest versions of documents, ordered by name."""
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.config_pb2.WatchRequest,
-        quorate.generated.config_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_config_pb2.WatchRequest, _config_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams the current documents, then each change."""
-
-    Effective: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.config_pb2.EffectiveRequest,
-        quorate.generated.config_pb2.EffectiveResponse,
-    ]
+    Effective: _aio.UnaryUnaryMultiCallable[_config_pb2.EffectiveRequest, _config_pb2.EffectiveResponse]  # type: ignore[assignment]
     """Returns the settings of the node that answers, with their sources. Works without a quorum."""
 
-class ConfigServiceServicer(metaclass=abc.ABCMeta):
+class ConfigServiceServicer(metaclass=_abc_1.ABCMeta):
     """Stores documents and notifies their readers. The last 100 versions of a document are kept,
     independently of the compaction of keys.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Publish(
         self,
-        request: quorate.generated.config_pb2.PublishRequest,
+        request: _config_pb2.PublishRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.PublishResponse, collections.abc.Awaitable[quorate.generated.config_pb2.PublishResponse]]:
+    ) -> _typing.Union[_config_pb2.PublishResponse, _abc.Awaitable[_config_pb2.PublishResponse]]:
         """Stores the next version of a document. INVALID_ARGUMENT if it does not parse or violates its
         schema; ABORTED if the document is not at the expected version.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Rollback(
         self,
-        request: quorate.generated.config_pb2.RollbackRequest,
+        request: _config_pb2.RollbackRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.RollbackResponse, collections.abc.Awaitable[quorate.generated.config_pb2.RollbackResponse]]:
+    ) -> _typing.Union[_config_pb2.RollbackResponse, _abc.Awaitable[_config_pb2.RollbackResponse]]:
         """Publishes the content of an earlier version as the next version. NOT_FOUND if that version is not
         kept; otherwise as Publish.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Delete(
         self,
-        request: quorate.generated.config_pb2.DeleteRequest,
+        request: _config_pb2.DeleteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.DeleteResponse, collections.abc.Awaitable[quorate.generated.config_pb2.DeleteResponse]]:
+    ) -> _typing.Union[_config_pb2.DeleteResponse, _abc.Awaitable[_config_pb2.DeleteResponse]]:
         """Deletes a document with its history and schema. If it is published again, it continues with the
         next version, so that a version never refers to two contents.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Get(
         self,
-        request: quorate.generated.config_pb2.GetRequest,
+        request: _config_pb2.GetRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.GetResponse, collections.abc.Awaitable[quorate.generated.config_pb2.GetResponse]]:
+    ) -> _typing.Union[_config_pb2.GetResponse, _abc.Awaitable[_config_pb2.GetResponse]]:
         """Returns one version of a document, or NOT_FOUND."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def History(
         self,
-        request: quorate.generated.config_pb2.HistoryRequest,
+        request: _config_pb2.HistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.HistoryResponse, collections.abc.Awaitable[quorate.generated.config_pb2.HistoryResponse]]:
+    ) -> _typing.Union[_config_pb2.HistoryResponse, _abc.Awaitable[_config_pb2.HistoryResponse]]:
         """Describes the kept versions of a document, or returns NOT_FOUND."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.config_pb2.ListRequest,
+        request: _config_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.config_pb2.ListResponse]]:
+    ) -> _typing.Union[_config_pb2.ListResponse, _abc.Awaitable[_config_pb2.ListResponse]]:
         """Describes the newest versions of documents, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: quorate.generated.config_pb2.WatchRequest,
+        request: _config_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.config_pb2.WatchResponse], collections.abc.AsyncIterator[quorate.generated.config_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_config_pb2.WatchResponse], _abc.AsyncIterator[_config_pb2.WatchResponse]]:
         """Streams the current documents, then each change."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Effective(
         self,
-        request: quorate.generated.config_pb2.EffectiveRequest,
+        request: _config_pb2.EffectiveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.config_pb2.EffectiveResponse, collections.abc.Awaitable[quorate.generated.config_pb2.EffectiveResponse]]:
+    ) -> _typing.Union[_config_pb2.EffectiveResponse, _abc.Awaitable[_config_pb2.EffectiveResponse]]:
         """Returns the settings of the node that answers, with their sources. Works without a quorum."""
 
-def add_ConfigServiceServicer_to_server(servicer: ConfigServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ConfigServiceServicer_to_server(servicer: ConfigServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

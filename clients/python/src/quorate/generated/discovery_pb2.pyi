@@ -3,30 +3,30 @@
 isort:skip_file
 Service discovery: instances register themselves and are found by service name."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _InstanceState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _InstanceStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_InstanceState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _InstanceStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_InstanceState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     INSTANCE_STATE_UNSPECIFIED: _InstanceState.ValueType  # 0
     """In a RegisterRequest the same as SERVING; never in a response."""
     INSTANCE_STATE_SERVING: _InstanceState.ValueType  # 1
@@ -47,14 +47,14 @@ INSTANCE_STATE_DRAINING: InstanceState.ValueType  # 2
 """It completes its current calls and must not get new ones."""
 INSTANCE_STATE_MAINTENANCE: InstanceState.ValueType  # 3
 """It is out of service and must not get calls, even if no other instance is left."""
-global___InstanceState = InstanceState
+Global___InstanceState: _TypeAlias = InstanceState  # noqa: Y015
 
 class _Health:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _HealthEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Health.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _HealthEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Health.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     HEALTH_UNSPECIFIED: _Health.ValueType  # 0
     """Never the health of a registered instance."""
     HEALTH_PASSING: _Health.ValueType  # 1
@@ -85,20 +85,20 @@ HEALTH_MAINTENANCE: Health.ValueType  # 4
 """Its state is MAINTENANCE."""
 HEALTH_DRAINING: Health.ValueType  # 5
 """Its state is DRAINING."""
-global___Health = Health
+Global___Health: _TypeAlias = Health  # noqa: Y015
 
-@typing.final
-class Probe(google.protobuf.message.Message):
+@_typing.final
+class Probe(_message.Message):
     """How the nodes check an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Probe._Kind.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Probe._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: Probe._Kind.ValueType  # 0
         """Not allowed."""
         KIND_TCP: Probe._Kind.ValueType  # 1
@@ -120,71 +120,75 @@ class Probe(google.protobuf.message.Message):
     KIND_GRPC: Probe.Kind.ValueType  # 3
     """Passes if `grpc.health.v1.Health/Check` answers SERVING."""
 
-    @typing.final
-    class HeadersEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class HeadersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    KIND_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    HTTP_PATH_FIELD_NUMBER: builtins.int
-    GRPC_SERVICE_FIELD_NUMBER: builtins.int
-    INTERVAL_FIELD_NUMBER: builtins.int
-    TIMEOUT_FIELD_NUMBER: builtins.int
-    FAILURE_THRESHOLD_FIELD_NUMBER: builtins.int
-    SUCCESS_THRESHOLD_FIELD_NUMBER: builtins.int
-    TLS_FIELD_NUMBER: builtins.int
-    TLS_SERVER_NAME_FIELD_NUMBER: builtins.int
-    TLS_SKIP_VERIFY_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    TLS_CA_FIELD_NUMBER: builtins.int
-    kind: global___Probe.Kind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    HTTP_PATH_FIELD_NUMBER: _builtins.int
+    GRPC_SERVICE_FIELD_NUMBER: _builtins.int
+    INTERVAL_FIELD_NUMBER: _builtins.int
+    TIMEOUT_FIELD_NUMBER: _builtins.int
+    FAILURE_THRESHOLD_FIELD_NUMBER: _builtins.int
+    SUCCESS_THRESHOLD_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    TLS_SERVER_NAME_FIELD_NUMBER: _builtins.int
+    TLS_SKIP_VERIFY_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    TLS_CA_FIELD_NUMBER: _builtins.int
+    kind: Global___Probe.Kind.ValueType
     """The protocol. Required."""
-    address: builtins.str
+    address: _builtins.str
     """The address to probe: `host:port`; empty means the instance's address. Any other one must be
     permitted by the nodes' setting `probe_targets`.
     """
-    http_path: builtins.str
+    http_path: _builtins.str
     """Only for HTTP: the path with its query, at most 512 bytes; empty means `/`."""
-    grpc_service: builtins.str
+    grpc_service: _builtins.str
     """Only for gRPC: the service to ask about, at most 256 bytes; empty means the whole server."""
-    failure_threshold: builtins.int
+    failure_threshold: _builtins.int
     """The consecutive failures that make the instance critical; at most 100, 0 means 3."""
-    success_threshold: builtins.int
+    success_threshold: _builtins.int
     """The consecutive successes that end the critical state; at most 100, 0 means 1."""
-    tls: builtins.bool
+    tls: _builtins.bool
     """Connects with TLS, and verifies the instance's certificate. The nodes present no certificate."""
-    tls_server_name: builtins.str
+    tls_server_name: _builtins.str
     """Only with `tls`: the name that the certificate must be valid for, also sent as SNI; at most 253
     bytes. Empty means the host of the probed address.
     """
-    tls_skip_verify: builtins.bool
+    tls_skip_verify: _builtins.bool
     """Only with `tls`: accepts any certificate, so an impostor can pass the probe and read `headers`."""
-    tls_ca: builtins.str
+    tls_ca: _builtins.str
     """Only with `tls`: the CAs to trust, in PEM; at most 16 KiB. Empty means those of the system on
     which the probing node runs.
     """
-    @property
-    def interval(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def interval(self) -> _duration_pb2.Duration:
         """The pause between two probes; 100 ms to 1 h, default 5 s."""
 
-    @property
-    def timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def timeout(self) -> _duration_pb2.Duration:
         """The time limit of a probe; 10 ms to 10 s, default 2 s."""
 
-    @property
-    def headers(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Only for HTTP and gRPC: headers of the request; at most 16, with 8 KiB of ASCII in total. `Host`
         replaces the authority. Headers that frame the request, such as `Connection`, are refused.
         The values are secrets: they are empty in each response.
@@ -193,121 +197,128 @@ class Probe(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        kind: global___Probe.Kind.ValueType = ...,
-        address: builtins.str = ...,
-        http_path: builtins.str = ...,
-        grpc_service: builtins.str = ...,
-        interval: google.protobuf.duration_pb2.Duration | None = ...,
-        timeout: google.protobuf.duration_pb2.Duration | None = ...,
-        failure_threshold: builtins.int = ...,
-        success_threshold: builtins.int = ...,
-        tls: builtins.bool = ...,
-        tls_server_name: builtins.str = ...,
-        tls_skip_verify: builtins.bool = ...,
-        headers: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        tls_ca: builtins.str = ...,
+        kind: Global___Probe.Kind.ValueType = ...,
+        address: _builtins.str = ...,
+        http_path: _builtins.str = ...,
+        grpc_service: _builtins.str = ...,
+        interval: _duration_pb2.Duration | None = ...,
+        timeout: _duration_pb2.Duration | None = ...,
+        failure_threshold: _builtins.int = ...,
+        success_threshold: _builtins.int = ...,
+        tls: _builtins.bool = ...,
+        tls_server_name: _builtins.str = ...,
+        tls_skip_verify: _builtins.bool = ...,
+        headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        tls_ca: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["interval", b"interval", "timeout", b"timeout"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "failure_threshold", b"failure_threshold", "grpc_service", b"grpc_service", "headers", b"headers", "http_path", b"http_path", "interval", b"interval", "kind", b"kind", "success_threshold", b"success_threshold", "timeout", b"timeout", "tls", b"tls", "tls_ca", b"tls_ca", "tls_server_name", b"tls_server_name", "tls_skip_verify", b"tls_skip_verify"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["interval", b"interval", "timeout", b"timeout"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "failure_threshold", b"failure_threshold", "grpc_service", b"grpc_service", "headers", b"headers", "http_path", b"http_path", "interval", b"interval", "kind", b"kind", "success_threshold", b"success_threshold", "timeout", b"timeout", "tls", b"tls", "tls_ca", b"tls_ca", "tls_server_name", b"tls_server_name", "tls_skip_verify", b"tls_skip_verify"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Probe = Probe
+Global___Probe: _TypeAlias = Probe  # noqa: Y015
 
-@typing.final
-class Instance(google.protobuf.message.Message):
+@_typing.final
+class Instance(_message.Message):
     """A running instance of a service."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    REGISTER_TIME_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    HEALTH_FIELD_NUMBER: builtins.int
-    CHECKED_HEALTH_FIELD_NUMBER: builtins.int
-    HEALTH_DETAIL_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    PROBE_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    DEREGISTER_CRITICAL_AFTER_FIELD_NUMBER: builtins.int
-    REMOVAL_TIME_FIELD_NUMBER: builtins.int
-    LOOKUP_DENIED_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REGISTER_TIME_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
+    CHECKED_HEALTH_FIELD_NUMBER: _builtins.int
+    HEALTH_DETAIL_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    DEREGISTER_CRITICAL_AFTER_FIELD_NUMBER: _builtins.int
+    REMOVAL_TIME_FIELD_NUMBER: _builtins.int
+    LOOKUP_DENIED_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name; 1 to 256 bytes."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id, unique in its service."""
-    address: builtins.str
+    address: _builtins.str
     """Its address: `host:port`."""
-    zone: builtins.str
+    zone: _builtins.str
     """Its zone; may be empty."""
-    weight: builtins.int
+    weight: _builtins.int
     """Its weight in load balancing; 1 to 65,535, default 1."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the instance is bound to; 0 is none."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of its last change: its registration or a change of its state or health."""
-    state: global___InstanceState.ValueType
+    state: Global___InstanceState.ValueType
     """Whether it accepts new calls: SERVING, DRAINING or MAINTENANCE."""
-    health: global___Health.ValueType
+    health: Global___Health.ValueType
     """Its health: `checked_health` while its state is SERVING, otherwise that state."""
-    checked_health: global___Health.ValueType
+    checked_health: Global___Health.ValueType
     """The result of its probe or its own report: PASSING, WARNING or CRITICAL."""
-    health_detail: builtins.str
+    health_detail: _builtins.str
     """Why `checked_health` last changed; may be empty."""
-    version: builtins.str
+    version: _builtins.str
     """Its version; may be empty."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Distinguishes it from other registrations with this service and instance id."""
-    lookup_denied: builtins.bool
+    lookup_denied: _builtins.bool
     """Whether `address` has a host name that nodes do not look up for xDS, because the user that
     registered it lacked the grant `write cluster probes`.
     """
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Additional metadata; at most 64 entries and 16 KiB in total."""
 
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The instance expires this long after its last renewal; absent or 0: not before it is
         deregistered.
         """
 
-    @property
-    def register_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def register_time(self) -> _timestamp_pb2.Timestamp:
         """When it was registered, according to the clocks of a quorum."""
 
-    @property
-    def probe(self) -> global___Probe:
+    @_builtins.property
+    def probe(self) -> Global___Probe:
         """Its probe, with the default times and thresholds filled in; absent if it has none."""
 
-    @property
-    def deregister_critical_after(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def deregister_critical_after(self) -> _duration_pb2.Duration:
         """It is removed after it has been critical for this long; absent: never."""
 
-    @property
-    def removal_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def removal_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest time of that removal, in log time; absent unless it is critical and not in
         maintenance.
         """
@@ -315,117 +326,124 @@ class Instance(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        address: builtins.str = ...,
-        zone: builtins.str = ...,
-        weight: builtins.int = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        session_id: builtins.int = ...,
-        revision: builtins.int = ...,
-        register_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        state: global___InstanceState.ValueType = ...,
-        health: global___Health.ValueType = ...,
-        checked_health: global___Health.ValueType = ...,
-        health_detail: builtins.str = ...,
-        version: builtins.str = ...,
-        probe: global___Probe | None = ...,
-        registration_id: builtins.int = ...,
-        deregister_critical_after: google.protobuf.duration_pb2.Duration | None = ...,
-        removal_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        lookup_denied: builtins.bool = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        address: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        weight: _builtins.int = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        session_id: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        register_time: _timestamp_pb2.Timestamp | None = ...,
+        state: Global___InstanceState.ValueType = ...,
+        health: Global___Health.ValueType = ...,
+        checked_health: Global___Health.ValueType = ...,
+        health_detail: _builtins.str = ...,
+        version: _builtins.str = ...,
+        probe: Global___Probe | None = ...,
+        registration_id: _builtins.int = ...,
+        deregister_critical_after: _duration_pb2.Duration | None = ...,
+        removal_time: _timestamp_pb2.Timestamp | None = ...,
+        lookup_denied: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["deregister_critical_after", b"deregister_critical_after", "probe", b"probe", "register_time", b"register_time", "removal_time", b"removal_time", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "checked_health", b"checked_health", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "health_detail", b"health_detail", "instance_id", b"instance_id", "lookup_denied", b"lookup_denied", "metadata", b"metadata", "probe", b"probe", "register_time", b"register_time", "registration_id", b"registration_id", "removal_time", b"removal_time", "revision", b"revision", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deregister_critical_after", b"deregister_critical_after", "probe", b"probe", "register_time", b"register_time", "removal_time", b"removal_time", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "checked_health", b"checked_health", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "health_detail", b"health_detail", "instance_id", b"instance_id", "lookup_denied", b"lookup_denied", "metadata", b"metadata", "probe", b"probe", "register_time", b"register_time", "registration_id", b"registration_id", "removal_time", b"removal_time", "revision", b"revision", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Instance = Instance
+Global___Instance: _TypeAlias = Instance  # noqa: Y015
 
-@typing.final
-class RegisterRequest(google.protobuf.message.Message):
+@_typing.final
+class RegisterRequest(_message.Message):
     """Registers an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    PROBE_FIELD_NUMBER: builtins.int
-    HEALTH_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    DEREGISTER_CRITICAL_AFTER_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    DEREGISTER_CRITICAL_AFTER_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name; 1 to 256 bytes."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id, at most 256 bytes; if empty, the server chooses one. If an operator has put
     a chosen id with this service and address into maintenance, it chooses that id again.
     """
-    address: builtins.str
+    address: _builtins.str
     """Its address: `host:port`, at most 512 bytes. Required."""
-    zone: builtins.str
+    zone: _builtins.str
     """Its zone; may be empty."""
-    weight: builtins.int
+    weight: _builtins.int
     """Its weight in load balancing; 1 to 65,535; 0 means the default, 1."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """Binds the instance to this session; 0 is none."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`."""
-    state: global___InstanceState.ValueType
+    state: Global___InstanceState.ValueType
     """The initial state, even if an existing instance is replaced; unspecified means SERVING. An
     operator's maintenance takes precedence.
     """
-    version: builtins.str
+    version: _builtins.str
     """Its version, at most 256 bytes; may be empty."""
-    health: global___Health.ValueType
+    health: Global___Health.ValueType
     """The initial health: PASSING, WARNING or CRITICAL. If unspecified, an instance without a probe
     is passing. One with a probe is critical, unless it replaces an instance with the same address
     and probe, whose health it keeps. With a probe and `deregister_critical_after`, a repeated
     registration ignores this field.
     """
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Repeats this earlier registration, for example after it has expired, and replaces no other one.
     0 begins a new registration.
     """
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Additional metadata; at most 64 entries and 16 KiB in total."""
 
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The instance expires this long after its last renewal; 1 s to 24 h. Absent or 0: it stays
         until it is deregistered. Must be absent if `session_id` is set.
         """
 
-    @property
-    def probe(self) -> global___Probe:
+    @_builtins.property
+    def probe(self) -> Global___Probe:
         """Asks the nodes to probe the instance."""
 
-    @property
-    def deregister_critical_after(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def deregister_critical_after(self) -> _duration_pb2.Duration:
         """Removes the instance after it has been critical for this long; 1 s to 30 days. Absent or 0:
         never. Recovery, a registration and the end of maintenance restart the time.
         """
@@ -433,413 +451,466 @@ class RegisterRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        address: builtins.str = ...,
-        zone: builtins.str = ...,
-        weight: builtins.int = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        session_id: builtins.int = ...,
-        request_id: builtins.str = ...,
-        state: global___InstanceState.ValueType = ...,
-        version: builtins.str = ...,
-        probe: global___Probe | None = ...,
-        health: global___Health.ValueType = ...,
-        registration_id: builtins.int = ...,
-        deregister_critical_after: google.protobuf.duration_pb2.Duration | None = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        address: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        weight: _builtins.int = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        session_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        state: Global___InstanceState.ValueType = ...,
+        version: _builtins.str = ...,
+        probe: Global___Probe | None = ...,
+        health: Global___Health.ValueType = ...,
+        registration_id: _builtins.int = ...,
+        deregister_critical_after: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["deregister_critical_after", b"deregister_critical_after", "probe", b"probe", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "instance_id", b"instance_id", "metadata", b"metadata", "probe", b"probe", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deregister_critical_after", b"deregister_critical_after", "probe", b"probe", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "deregister_critical_after", b"deregister_critical_after", "health", b"health", "instance_id", b"instance_id", "metadata", b"metadata", "probe", b"probe", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service", "session_id", b"session_id", "state", b"state", "ttl", b"ttl", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterRequest = RegisterRequest
+Global___RegisterRequest: _TypeAlias = RegisterRequest  # noqa: Y015
 
-@typing.final
-class RegisterResponse(google.protobuf.message.Message):
+@_typing.final
+class RegisterResponse(_message.Message):
     """The response to a RegisterRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    IN_MAINTENANCE_FIELD_NUMBER: builtins.int
-    instance_id: builtins.str
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    IN_MAINTENANCE_FIELD_NUMBER: _builtins.int
+    instance_id: _builtins.str
     """The instance's id."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the instance is bound to; 0 is none."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of the registration."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Identifies the registration in later calls; never reused."""
-    in_maintenance: builtins.bool
+    in_maintenance: _builtins.bool
     """Set if an operator's maintenance keeps the instance out of service."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The effective TTL, counted from when the request was sent; absent if there is none."""
 
     def __init__(
         self,
         *,
-        instance_id: builtins.str = ...,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        revision: builtins.int = ...,
-        registration_id: builtins.int = ...,
-        in_maintenance: builtins.bool = ...,
+        instance_id: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        revision: _builtins.int = ...,
+        registration_id: _builtins.int = ...,
+        in_maintenance: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["in_maintenance", b"in_maintenance", "instance_id", b"instance_id", "registration_id", b"registration_id", "revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_maintenance", b"in_maintenance", "instance_id", b"instance_id", "registration_id", b"registration_id", "revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterResponse = RegisterResponse
+Global___RegisterResponse: _TypeAlias = RegisterResponse  # noqa: Y015
 
-@typing.final
-class RenewRequest(google.protobuf.message.Message):
+@_typing.final
+class RenewRequest(_message.Message):
     """Extends an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Acts only on this registration; 0 acts on any."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        registration_id: builtins.int = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        registration_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "registration_id", b"registration_id", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_id", b"instance_id", "registration_id", b"registration_id", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewRequest = RenewRequest
+Global___RenewRequest: _TypeAlias = RenewRequest  # noqa: Y015
 
-@typing.final
-class RenewResponse(google.protobuf.message.Message):
+@_typing.final
+class RenewResponse(_message.Message):
     """Confirms a renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TTL_FIELD_NUMBER: builtins.int
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    TTL_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The remaining validity, counted from when the request was sent; absent if unlimited."""
 
     def __init__(
         self,
         *,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewResponse = RenewResponse
+Global___RenewResponse: _TypeAlias = RenewResponse  # noqa: Y015
 
-@typing.final
-class DeregisterRequest(google.protobuf.message.Message):
+@_typing.final
+class DeregisterRequest(_message.Message):
     """Removes an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    FORGET_SERVICE_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    FORGET_SERVICE_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in RegisterRequest."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Acts only on this registration; 0 acts on any."""
-    forget_service: builtins.bool
+    forget_service: _builtins.bool
     """Removes no instance, but the record that the service has lost its last one, which ends that problem.
     `instance_id` must be empty. Succeeds also without such a record.
     """
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        request_id: builtins.str = ...,
-        registration_id: builtins.int = ...,
-        forget_service: builtins.bool = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        registration_id: _builtins.int = ...,
+        forget_service: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["forget_service", b"forget_service", "instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forget_service", b"forget_service", "instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeregisterRequest = DeregisterRequest
+Global___DeregisterRequest: _TypeAlias = DeregisterRequest  # noqa: Y015
 
-@typing.final
-class DeregisterResponse(google.protobuf.message.Message):
+@_typing.final
+class DeregisterResponse(_message.Message):
     """The response to a DeregisterRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the removal."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeregisterResponse = DeregisterResponse
+Global___DeregisterResponse: _TypeAlias = DeregisterResponse  # noqa: Y015
 
-@typing.final
-class SetInstanceStateRequest(google.protobuf.message.Message):
+@_typing.final
+class SetInstanceStateRequest(_message.Message):
     """Sets whether an instance accepts new calls."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    OPERATOR_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    OPERATOR_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id."""
-    state: global___InstanceState.ValueType
+    state: Global___InstanceState.ValueType
     """SERVING, DRAINING or MAINTENANCE. Required."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in RegisterRequest."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Acts only on this registration, and on its behalf; 0 acts on any, as an operator."""
-    operator: builtins.bool
+    operator: _builtins.bool
     """Acts as an operator although `registration_id` is set, which is then only a precondition."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        state: global___InstanceState.ValueType = ...,
-        request_id: builtins.str = ...,
-        registration_id: builtins.int = ...,
-        operator: builtins.bool = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        state: Global___InstanceState.ValueType = ...,
+        request_id: _builtins.str = ...,
+        registration_id: _builtins.int = ...,
+        operator: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "operator", b"operator", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service", "state", b"state"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_id", b"instance_id", "operator", b"operator", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetInstanceStateRequest = SetInstanceStateRequest
+Global___SetInstanceStateRequest: _TypeAlias = SetInstanceStateRequest  # noqa: Y015
 
-@typing.final
-class SetInstanceStateResponse(google.protobuf.message.Message):
+@_typing.final
+class SetInstanceStateResponse(_message.Message):
     """The response to a SetInstanceStateRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    IN_MAINTENANCE_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    IN_MAINTENANCE_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the instance's last change. If the instance was already in that state, nothing
     changes, and this is the revision of an earlier change. 0 if the instance does not exist.
     """
-    in_maintenance: builtins.bool
+    in_maintenance: _builtins.bool
     """Set if an operator's maintenance keeps the instance out of service, whatever was requested."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        in_maintenance: builtins.bool = ...,
+        revision: _builtins.int = ...,
+        in_maintenance: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["in_maintenance", b"in_maintenance", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_maintenance", b"in_maintenance", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetInstanceStateResponse = SetInstanceStateResponse
+Global___SetInstanceStateResponse: _TypeAlias = SetInstanceStateResponse  # noqa: Y015
 
-@typing.final
-class SetInstanceHealthRequest(google.protobuf.message.Message):
+@_typing.final
+class SetInstanceHealthRequest(_message.Message):
     """Reports the health of an instance without a probe."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    HEALTH_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REGISTRATION_ID_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REGISTRATION_ID_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id."""
-    health: global___Health.ValueType
+    health: Global___Health.ValueType
     """PASSING, WARNING or CRITICAL. Required."""
-    detail: builtins.str
+    detail: _builtins.str
     """The reason, at most 256 bytes. It is stored only if the health changes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in RegisterRequest."""
-    registration_id: builtins.int
+    registration_id: _builtins.int
     """Acts only on this registration; 0 acts on any."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        health: global___Health.ValueType = ...,
-        detail: builtins.str = ...,
-        request_id: builtins.str = ...,
-        registration_id: builtins.int = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        health: Global___Health.ValueType = ...,
+        detail: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        registration_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["detail", b"detail", "health", b"health", "instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "health", b"health", "instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetInstanceHealthRequest = SetInstanceHealthRequest
+Global___SetInstanceHealthRequest: _TypeAlias = SetInstanceHealthRequest  # noqa: Y015
 
-@typing.final
-class SetInstanceHealthResponse(google.protobuf.message.Message):
+@_typing.final
+class SetInstanceHealthResponse(_message.Message):
     """The response to a SetInstanceHealthRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the instance's last change; an earlier one if it had that health already."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetInstanceHealthResponse = SetInstanceHealthResponse
+Global___SetInstanceHealthResponse: _TypeAlias = SetInstanceHealthResponse  # noqa: Y015
 
-@typing.final
-class ResolveRequest(google.protobuf.message.Message):
+@_typing.final
+class ResolveRequest(_message.Message):
     """Requests the instances of a service that match all given filters."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    HEALTH_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    zone: builtins.str
+    zone: _builtins.str
     """Returns only instances in this zone; empty returns all."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    version: builtins.str
+    version: _builtins.str
     """Returns only instances of this version; a final `*` matches any rest. Empty returns all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most instances in the response; 0 is no limit. In any case, a page ends after 3 MiB of
     instances were examined, so it can be short or empty and still have a next page.
     """
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page; empty for the first page."""
-    @property
-    def health(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Health.ValueType]:
+    @_builtins.property
+    def health(self) -> _containers.RepeatedScalarFieldContainer[Global___Health.ValueType]:
         """Returns only instances with one of these values as their `health`; empty returns all."""
 
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Returns only instances whose metadata has all of these entries."""
 
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        zone: builtins.str = ...,
-        stale: builtins.bool = ...,
-        health: collections.abc.Iterable[global___Health.ValueType] | None = ...,
-        version: builtins.str = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        service: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        stale: _builtins.bool = ...,
+        health: _abc.Iterable[Global___Health.ValueType] | None = ...,
+        version: _builtins.str = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["health", b"health", "metadata", b"metadata", "page_size", b"page_size", "page_token", b"page_token", "service", b"service", "stale", b"stale", "version", b"version", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["health", b"health", "metadata", b"metadata", "page_size", b"page_size", "page_token", b"page_token", "service", b"service", "stale", b"stale", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResolveRequest = ResolveRequest
+Global___ResolveRequest: _TypeAlias = ResolveRequest  # noqa: Y015
 
-@typing.final
-class ResolveResponse(google.protobuf.message.Message):
+@_typing.final
+class ResolveResponse(_message.Message):
     """The response to a ResolveRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCES_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """Requests the next page; empty on the last one."""
-    @property
-    def instances(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Instance]:
+    @_builtins.property
+    def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___Instance]:
         """The instances, ordered by id."""
 
     def __init__(
         self,
         *,
-        instances: collections.abc.Iterable[global___Instance] | None = ...,
-        revision: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        instances: _abc.Iterable[Global___Instance] | None = ...,
+        revision: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instances", b"instances", "next_page_token", b"next_page_token", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instances", b"instances", "next_page_token", b"next_page_token", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResolveResponse = ResolveResponse
+Global___ResolveResponse: _TypeAlias = ResolveResponse  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Subscribes to changes of a service's instances."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name; empty watches all services."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
+        service: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class InstanceEvent(google.protobuf.message.Message):
+@_typing.final
+class InstanceEvent(_message.Message):
     """A change of an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[InstanceEvent._Kind.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[InstanceEvent._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: InstanceEvent._Kind.ValueType  # 0
         """Never sent."""
         KIND_REGISTERED: InstanceEvent._Kind.ValueType  # 1
@@ -865,210 +936,240 @@ class InstanceEvent(google.protobuf.message.Message):
     and id.
     """
 
-    KIND_FIELD_NUMBER: builtins.int
-    INSTANCE_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    kind: global___InstanceEvent.Kind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    kind: Global___InstanceEvent.Kind.ValueType
     """The kind of change."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of the change."""
-    @property
-    def instance(self) -> global___Instance:
+    @_builtins.property
+    def instance(self) -> Global___Instance:
         """The instance."""
 
     def __init__(
         self,
         *,
-        kind: global___InstanceEvent.Kind.ValueType = ...,
-        instance: global___Instance | None = ...,
-        revision: builtins.int = ...,
+        kind: Global___InstanceEvent.Kind.ValueType = ...,
+        instance: Global___Instance | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["instance", b"instance"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["instance", b"instance", "kind", b"kind", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "kind", b"kind", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InstanceEvent = InstanceEvent
+Global___InstanceEvent: _TypeAlias = InstanceEvent  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """A batch of changes, or a marker."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """All changes up to this revision have been delivered. The changes of one large revision can span
     several responses; only the last of them has that revision.
     """
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Set each time the stream has caught up with the newest change."""
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Set if this reader was too slow and continues from stored history. No change is lost."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___InstanceEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceEvent]:
         """First the current instances, then the changes in revision order."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___InstanceEvent] | None = ...,
-        revision: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
+        events: _abc.Iterable[Global___InstanceEvent] | None = ...,
+        revision: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
-@typing.final
-class ListServicesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListServicesRequest(_message.Message):
     """Requests a list of services."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListServicesRequest = ListServicesRequest
+Global___ListServicesRequest: _TypeAlias = ListServicesRequest  # noqa: Y015
 
-@typing.final
-class Service(google.protobuf.message.Message):
+@_typing.final
+class Service(_message.Message):
     """A service."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    INSTANCE_COUNT_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    INSTANCE_COUNT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The service's name."""
-    instance_count: builtins.int
+    instance_count: _builtins.int
     """The number of its instances."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        instance_count: builtins.int = ...,
+        name: _builtins.str = ...,
+        instance_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_count", b"instance_count", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_count", b"instance_count", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Service = Service
+Global___Service: _TypeAlias = Service  # noqa: Y015
 
-@typing.final
-class ListServicesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListServicesResponse(_message.Message):
     """The response to a ListServicesRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICES_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    @property
-    def services(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Service]:
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___Service]:
         """The services, ordered by name."""
 
     def __init__(
         self,
         *,
-        services: collections.abc.Iterable[global___Service] | None = ...,
-        revision: builtins.int = ...,
+        services: _abc.Iterable[Global___Service] | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision", "services", b"services"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListServicesResponse = ListServicesResponse
+Global___ListServicesResponse: _TypeAlias = ListServicesResponse  # noqa: Y015
 
-@typing.final
-class ListMaintenanceRequest(google.protobuf.message.Message):
+@_typing.final
+class ListMaintenanceRequest(_message.Message):
     """Requests the instance ids in an operator's maintenance, of all services that the caller may read."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """The most entries in the response; 0 or more than 1,000 means 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page; empty for the first page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMaintenanceRequest = ListMaintenanceRequest
+Global___ListMaintenanceRequest: _TypeAlias = ListMaintenanceRequest  # noqa: Y015
 
-@typing.final
-class Maintenance(google.protobuf.message.Message):
+@_typing.final
+class Maintenance(_message.Message):
     """An instance id that an operator has put into maintenance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    START_TIME_FIELD_NUMBER: builtins.int
-    REGISTERED_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    START_TIME_FIELD_NUMBER: _builtins.int
+    REGISTERED_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance's id."""
-    address: builtins.str
+    address: _builtins.str
     """The instance's address when the maintenance began."""
-    registered: builtins.bool
+    registered: _builtins.bool
     """Whether an instance has this id now."""
-    @property
-    def start_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def start_time(self) -> _timestamp_pb2.Timestamp:
         """When it began, according to the clocks of a quorum."""
 
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        address: builtins.str = ...,
-        start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        registered: builtins.bool = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        address: _builtins.str = ...,
+        start_time: _timestamp_pb2.Timestamp | None = ...,
+        registered: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["start_time", b"start_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "instance_id", b"instance_id", "registered", b"registered", "service", b"service", "start_time", b"start_time"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["start_time", b"start_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "instance_id", b"instance_id", "registered", b"registered", "service", b"service", "start_time", b"start_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Maintenance = Maintenance
+Global___Maintenance: _TypeAlias = Maintenance  # noqa: Y015
 
-@typing.final
-class ListMaintenanceResponse(google.protobuf.message.Message):
+@_typing.final
+class ListMaintenanceResponse(_message.Message):
     """The response to a ListMaintenanceRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ENTRIES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Requests the next page; empty on the last one."""
-    @property
-    def entries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Maintenance]:
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Maintenance]:
         """The entries, ordered by service and id."""
 
     def __init__(
         self,
         *,
-        entries: collections.abc.Iterable[global___Maintenance] | None = ...,
-        next_page_token: builtins.str = ...,
+        entries: _abc.Iterable[Global___Maintenance] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["entries", b"entries", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMaintenanceResponse = ListMaintenanceResponse
+Global___ListMaintenanceResponse: _TypeAlias = ListMaintenanceResponse  # noqa: Y015

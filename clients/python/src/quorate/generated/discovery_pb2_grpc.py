@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import discovery_pb2 as quorate_dot_discovery_dot_v1_dot_discovery__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/discovery/v1/discovery_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/discovery/v1/discovery_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class DiscoveryServiceStub(object):
+class DiscoveryServiceStub:
     """Registers and resolves the instances of services. Renewals are not written to the log, only
     changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
@@ -88,7 +88,7 @@ class DiscoveryServiceStub(object):
                 _registered_method=True)
 
 
-class DiscoveryServiceServicer(object):
+class DiscoveryServiceServicer:
     """Registers and resolves the instances of services. Renewals are not written to the log, only
     changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
@@ -225,7 +225,7 @@ def add_DiscoveryServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DiscoveryService(object):
+class DiscoveryService:
     """Registers and resolves the instances of services. Renewals are not written to the log, only
     changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).

@@ -3,19 +3,28 @@
 isort:skip_file
 Service discovery: instances register themselves and are found by service name."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.discovery_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import discovery_pb2 as _discovery_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class DiscoveryServiceStub:
     """Registers and resolves the instances of services. Renewals are not written to the log, only
@@ -27,32 +36,20 @@ class DiscoveryServiceStub:
     FAILED_PRECONDITION (INSTANCE_REPLACED).
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Register: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.RegisterRequest,
-        quorate.generated.discovery_pb2.RegisterResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> DiscoveryServiceAsyncStub: ...
+    Register: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.RegisterRequest, _discovery_pb2.RegisterResponse]
     """Registers an instance, or replaces the one with the same service and instance id.
     FAILED_PRECONDITION (GRANT_ENDED) if an earlier attempt of the same request registered the
     instance and that registration has ended since.
     """
-
-    Renew: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.RenewRequest,
-        quorate.generated.discovery_pb2.RenewResponse,
-    ]
+    Renew: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.RenewRequest, _discovery_pb2.RenewResponse]
     """Extends an instance by its TTL, confirmed by a quorum. NOT_FOUND if it does not exist."""
-
-    Deregister: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.DeregisterRequest,
-        quorate.generated.discovery_pb2.DeregisterResponse,
-    ]
+    Deregister: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.DeregisterRequest, _discovery_pb2.DeregisterResponse]
     """Removes an instance. NOT_FOUND if it does not exist."""
-
-    SetInstanceState: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.SetInstanceStateRequest,
-        quorate.generated.discovery_pb2.SetInstanceStateResponse,
-    ]
+    SetInstanceState: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.SetInstanceStateRequest, _discovery_pb2.SetInstanceStateResponse]
     """Sets whether an instance accepts new calls, and changes nothing else. NOT_FOUND if it does not
     exist.
 
@@ -60,40 +57,21 @@ class DiscoveryServiceStub:
     holds for each later registration of the id. Only an operator's SERVING ends it, also while the
     instance does not exist. A service has at most 1,000 such ids.
     """
-
-    SetInstanceHealth: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.SetInstanceHealthRequest,
-        quorate.generated.discovery_pb2.SetInstanceHealthResponse,
-    ]
+    SetInstanceHealth: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.SetInstanceHealthRequest, _discovery_pb2.SetInstanceHealthResponse]
     """Reports the health of an instance that checks itself. NOT_FOUND if it does not exist;
     INVALID_ARGUMENT if it has a probe.
     """
-
-    Resolve: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ResolveRequest,
-        quorate.generated.discovery_pb2.ResolveResponse,
-    ]
+    Resolve: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.ResolveRequest, _discovery_pb2.ResolveResponse]
     """Returns a page of the instances of a service; none if the service is unknown."""
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        quorate.generated.discovery_pb2.WatchRequest,
-        quorate.generated.discovery_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_discovery_pb2.WatchRequest, _discovery_pb2.WatchResponse]
     """Streams the instances of a service: a snapshot, then each change."""
-
-    ListServices: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ListServicesRequest,
-        quorate.generated.discovery_pb2.ListServicesResponse,
-    ]
+    ListServices: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.ListServicesRequest, _discovery_pb2.ListServicesResponse]
     """Lists the services that have instances."""
-
-    ListMaintenance: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ListMaintenanceRequest,
-        quorate.generated.discovery_pb2.ListMaintenanceResponse,
-    ]
+    ListMaintenance: _grpc.UnaryUnaryMultiCallable[_discovery_pb2.ListMaintenanceRequest, _discovery_pb2.ListMaintenanceResponse]
     """Returns a page of the instance ids that operators have put into maintenance."""
 
-class DiscoveryServiceAsyncStub:
+@_typing.type_check_only
+class DiscoveryServiceAsyncStub(DiscoveryServiceStub):
     """Registers and resolves the instances of services. Renewals are not written to the log, only
     changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
@@ -103,31 +81,17 @@ class DiscoveryServiceAsyncStub:
     FAILED_PRECONDITION (INSTANCE_REPLACED).
     """
 
-    Register: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.RegisterRequest,
-        quorate.generated.discovery_pb2.RegisterResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Register: _aio.UnaryUnaryMultiCallable[_discovery_pb2.RegisterRequest, _discovery_pb2.RegisterResponse]  # type: ignore[assignment]
     """Registers an instance, or replaces the one with the same service and instance id.
     FAILED_PRECONDITION (GRANT_ENDED) if an earlier attempt of the same request registered the
     instance and that registration has ended since.
     """
-
-    Renew: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.RenewRequest,
-        quorate.generated.discovery_pb2.RenewResponse,
-    ]
+    Renew: _aio.UnaryUnaryMultiCallable[_discovery_pb2.RenewRequest, _discovery_pb2.RenewResponse]  # type: ignore[assignment]
     """Extends an instance by its TTL, confirmed by a quorum. NOT_FOUND if it does not exist."""
-
-    Deregister: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.DeregisterRequest,
-        quorate.generated.discovery_pb2.DeregisterResponse,
-    ]
+    Deregister: _aio.UnaryUnaryMultiCallable[_discovery_pb2.DeregisterRequest, _discovery_pb2.DeregisterResponse]  # type: ignore[assignment]
     """Removes an instance. NOT_FOUND if it does not exist."""
-
-    SetInstanceState: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.SetInstanceStateRequest,
-        quorate.generated.discovery_pb2.SetInstanceStateResponse,
-    ]
+    SetInstanceState: _aio.UnaryUnaryMultiCallable[_discovery_pb2.SetInstanceStateRequest, _discovery_pb2.SetInstanceStateResponse]  # type: ignore[assignment]
     """Sets whether an instance accepts new calls, and changes nothing else. NOT_FOUND if it does not
     exist.
 
@@ -135,40 +99,20 @@ class DiscoveryServiceAsyncStub:
     holds for each later registration of the id. Only an operator's SERVING ends it, also while the
     instance does not exist. A service has at most 1,000 such ids.
     """
-
-    SetInstanceHealth: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.SetInstanceHealthRequest,
-        quorate.generated.discovery_pb2.SetInstanceHealthResponse,
-    ]
+    SetInstanceHealth: _aio.UnaryUnaryMultiCallable[_discovery_pb2.SetInstanceHealthRequest, _discovery_pb2.SetInstanceHealthResponse]  # type: ignore[assignment]
     """Reports the health of an instance that checks itself. NOT_FOUND if it does not exist;
     INVALID_ARGUMENT if it has a probe.
     """
-
-    Resolve: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ResolveRequest,
-        quorate.generated.discovery_pb2.ResolveResponse,
-    ]
+    Resolve: _aio.UnaryUnaryMultiCallable[_discovery_pb2.ResolveRequest, _discovery_pb2.ResolveResponse]  # type: ignore[assignment]
     """Returns a page of the instances of a service; none if the service is unknown."""
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.discovery_pb2.WatchRequest,
-        quorate.generated.discovery_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_discovery_pb2.WatchRequest, _discovery_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams the instances of a service: a snapshot, then each change."""
-
-    ListServices: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ListServicesRequest,
-        quorate.generated.discovery_pb2.ListServicesResponse,
-    ]
+    ListServices: _aio.UnaryUnaryMultiCallable[_discovery_pb2.ListServicesRequest, _discovery_pb2.ListServicesResponse]  # type: ignore[assignment]
     """Lists the services that have instances."""
-
-    ListMaintenance: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.discovery_pb2.ListMaintenanceRequest,
-        quorate.generated.discovery_pb2.ListMaintenanceResponse,
-    ]
+    ListMaintenance: _aio.UnaryUnaryMultiCallable[_discovery_pb2.ListMaintenanceRequest, _discovery_pb2.ListMaintenanceResponse]  # type: ignore[assignment]
     """Returns a page of the instance ids that operators have put into maintenance."""
 
-class DiscoveryServiceServicer(metaclass=abc.ABCMeta):
+class DiscoveryServiceServicer(metaclass=_abc_1.ABCMeta):
     """Registers and resolves the instances of services. Renewals are not written to the log, only
     changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
@@ -178,39 +122,39 @@ class DiscoveryServiceServicer(metaclass=abc.ABCMeta):
     FAILED_PRECONDITION (INSTANCE_REPLACED).
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Register(
         self,
-        request: quorate.generated.discovery_pb2.RegisterRequest,
+        request: _discovery_pb2.RegisterRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.RegisterResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.RegisterResponse]]:
+    ) -> _typing.Union[_discovery_pb2.RegisterResponse, _abc.Awaitable[_discovery_pb2.RegisterResponse]]:
         """Registers an instance, or replaces the one with the same service and instance id.
         FAILED_PRECONDITION (GRANT_ENDED) if an earlier attempt of the same request registered the
         instance and that registration has ended since.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Renew(
         self,
-        request: quorate.generated.discovery_pb2.RenewRequest,
+        request: _discovery_pb2.RenewRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.RenewResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.RenewResponse]]:
+    ) -> _typing.Union[_discovery_pb2.RenewResponse, _abc.Awaitable[_discovery_pb2.RenewResponse]]:
         """Extends an instance by its TTL, confirmed by a quorum. NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Deregister(
         self,
-        request: quorate.generated.discovery_pb2.DeregisterRequest,
+        request: _discovery_pb2.DeregisterRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.DeregisterResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.DeregisterResponse]]:
+    ) -> _typing.Union[_discovery_pb2.DeregisterResponse, _abc.Awaitable[_discovery_pb2.DeregisterResponse]]:
         """Removes an instance. NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetInstanceState(
         self,
-        request: quorate.generated.discovery_pb2.SetInstanceStateRequest,
+        request: _discovery_pb2.SetInstanceStateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.SetInstanceStateResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.SetInstanceStateResponse]]:
+    ) -> _typing.Union[_discovery_pb2.SetInstanceStateResponse, _abc.Awaitable[_discovery_pb2.SetInstanceStateResponse]]:
         """Sets whether an instance accepts new calls, and changes nothing else. NOT_FOUND if it does not
         exist.
 
@@ -219,46 +163,46 @@ class DiscoveryServiceServicer(metaclass=abc.ABCMeta):
         instance does not exist. A service has at most 1,000 such ids.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetInstanceHealth(
         self,
-        request: quorate.generated.discovery_pb2.SetInstanceHealthRequest,
+        request: _discovery_pb2.SetInstanceHealthRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.SetInstanceHealthResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.SetInstanceHealthResponse]]:
+    ) -> _typing.Union[_discovery_pb2.SetInstanceHealthResponse, _abc.Awaitable[_discovery_pb2.SetInstanceHealthResponse]]:
         """Reports the health of an instance that checks itself. NOT_FOUND if it does not exist;
         INVALID_ARGUMENT if it has a probe.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Resolve(
         self,
-        request: quorate.generated.discovery_pb2.ResolveRequest,
+        request: _discovery_pb2.ResolveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.ResolveResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.ResolveResponse]]:
+    ) -> _typing.Union[_discovery_pb2.ResolveResponse, _abc.Awaitable[_discovery_pb2.ResolveResponse]]:
         """Returns a page of the instances of a service; none if the service is unknown."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: quorate.generated.discovery_pb2.WatchRequest,
+        request: _discovery_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.discovery_pb2.WatchResponse], collections.abc.AsyncIterator[quorate.generated.discovery_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_discovery_pb2.WatchResponse], _abc.AsyncIterator[_discovery_pb2.WatchResponse]]:
         """Streams the instances of a service: a snapshot, then each change."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListServices(
         self,
-        request: quorate.generated.discovery_pb2.ListServicesRequest,
+        request: _discovery_pb2.ListServicesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.ListServicesResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.ListServicesResponse]]:
+    ) -> _typing.Union[_discovery_pb2.ListServicesResponse, _abc.Awaitable[_discovery_pb2.ListServicesResponse]]:
         """Lists the services that have instances."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListMaintenance(
         self,
-        request: quorate.generated.discovery_pb2.ListMaintenanceRequest,
+        request: _discovery_pb2.ListMaintenanceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.discovery_pb2.ListMaintenanceResponse, collections.abc.Awaitable[quorate.generated.discovery_pb2.ListMaintenanceResponse]]:
+    ) -> _typing.Union[_discovery_pb2.ListMaintenanceResponse, _abc.Awaitable[_discovery_pb2.ListMaintenanceResponse]]:
         """Returns a page of the instance ids that operators have put into maintenance."""
 
-def add_DiscoveryServiceServicer_to_server(servicer: DiscoveryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_DiscoveryServiceServicer_to_server(servicer: DiscoveryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

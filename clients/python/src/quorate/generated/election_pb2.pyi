@@ -3,369 +3,421 @@
 isort:skip_file
 Leader elections with fencing tokens."""
 
-import builtins
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import typing
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class Leader(google.protobuf.message.Message):
+DESCRIPTOR: _descriptor.FileDescriptor
+
+@_typing.final
+class Leader(_message.Message):
     """The leader of an election."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VALUE_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    ELECT_TIME_FIELD_NUMBER: builtins.int
-    value: builtins.str
+    VALUE_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    ELECT_TIME_FIELD_NUMBER: _builtins.int
+    value: _builtins.str
     """What the leader has published."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """Larger than the tokens of all earlier leaders of this election."""
-    owner: builtins.str
+    owner: _builtins.str
     """The label from the leader's campaign."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the leadership ends with."""
-    @property
-    def elect_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def elect_time(self) -> _timestamp_pb2.Timestamp:
         """When it was elected, according to the clocks of a quorum."""
 
     def __init__(
         self,
         *,
-        value: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        owner: builtins.str = ...,
-        session_id: builtins.int = ...,
-        elect_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        value: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        elect_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["elect_time", b"elect_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["elect_time", b"elect_time", "fencing_token", b"fencing_token", "owner", b"owner", "session_id", b"session_id", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["elect_time", b"elect_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["elect_time", b"elect_time", "fencing_token", b"fencing_token", "owner", b"owner", "session_id", b"session_id", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Leader = Leader
+Global___Leader: _TypeAlias = Leader  # noqa: Y015
 
-@typing.final
-class CampaignRequest(google.protobuf.message.Message):
+@_typing.final
+class CampaignRequest(_message.Message):
     """Enters an election."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    WAIT_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    LOCK_DELAY_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    KEEP_PLACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    LOCK_DELAY_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    KEEP_PLACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name; 1 to 503 bytes."""
-    value: builtins.str
+    value: _builtins.str
     """What observers see while this candidate leads, such as its address; at most 1,024 bytes."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """Binds the leadership to this session; 0 opens a new one."""
-    owner: builtins.str
+    owner: _builtins.str
     """A human-readable label, at most 256 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in lock.v1.AcquireRequest."""
-    keep_place: builtins.bool
+    keep_place: _builtins.bool
     """The candidate outlasts its call; as in lock.v1.AcquireRequest."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The leadership expires this long after its last renewal; 1 s to 24 h, default 30 s. Ignored if
         `session_id` is set.
         """
 
-    @property
-    def wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def wait(self) -> _duration_pb2.Duration:
         """How long to wait. Absent: as long as the call lasts. 0: try once."""
 
-    @property
-    def lock_delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_delay(self) -> _duration_pb2.Duration:
         """How long there is no leader after this one has expired or was removed; 0 (default) to 60 s."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: builtins.str = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        wait: google.protobuf.duration_pb2.Duration | None = ...,
-        session_id: builtins.int = ...,
-        owner: builtins.str = ...,
-        lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
-        request_id: builtins.str = ...,
-        keep_place: builtins.bool = ...,
+        name: _builtins.str = ...,
+        value: _builtins.str = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        wait: _duration_pb2.Duration | None = ...,
+        session_id: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        lock_delay: _duration_pb2.Duration | None = ...,
+        request_id: _builtins.str = ...,
+        keep_place: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "request_id", b"request_id", "session_id", b"session_id", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "request_id", b"request_id", "session_id", b"session_id", "ttl", b"ttl", "value", b"value", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CampaignRequest = CampaignRequest
+Global___CampaignRequest: _TypeAlias = CampaignRequest  # noqa: Y015
 
-@typing.final
-class CampaignResponse(google.protobuf.message.Message):
+@_typing.final
+class CampaignResponse(_message.Message):
     """The caller is the leader."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LOCK_FIELD_NUMBER: builtins.int
-    fencing_token: builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    fencing_token: _builtins.int
     """The fencing token of the leadership."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the leadership ends with."""
-    lock: builtins.str
+    lock: _builtins.str
     """The name of the election's lock, for `require_lock`."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The effective TTL; as in lock.v1.AcquireResponse."""
 
     def __init__(
         self,
         *,
-        fencing_token: builtins.int = ...,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        lock: builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        lock: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "lock", b"lock", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "lock", b"lock", "session_id", b"session_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CampaignResponse = CampaignResponse
+Global___CampaignResponse: _TypeAlias = CampaignResponse  # noqa: Y015
 
-@typing.final
-class RenewRequest(google.protobuf.message.Message):
+@_typing.final
+class RenewRequest(_message.Message):
     """Extends a leadership."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the leadership."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewRequest = RenewRequest
+Global___RenewRequest: _TypeAlias = RenewRequest  # noqa: Y015
 
-@typing.final
-class RenewResponse(google.protobuf.message.Message):
+@_typing.final
+class RenewResponse(_message.Message):
     """Confirms a renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TTL_FIELD_NUMBER: builtins.int
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    TTL_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The remaining validity, counted from when the request was sent."""
 
     def __init__(
         self,
         *,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
+        ttl: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewResponse = RenewResponse
+Global___RenewResponse: _TypeAlias = RenewResponse  # noqa: Y015
 
-@typing.final
-class ProclaimRequest(google.protobuf.message.Message):
+@_typing.final
+class ProclaimRequest(_message.Message):
     """Changes the leader's value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the leadership."""
-    value: builtins.str
+    value: _builtins.str
     """The new value; at most 1,024 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in lock.v1.AcquireRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        value: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        value: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ProclaimRequest = ProclaimRequest
+Global___ProclaimRequest: _TypeAlias = ProclaimRequest  # noqa: Y015
 
-@typing.final
-class ProclaimResponse(google.protobuf.message.Message):
+@_typing.final
+class ProclaimResponse(_message.Message):
     """The response to a ProclaimRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the change."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ProclaimResponse = ProclaimResponse
+Global___ProclaimResponse: _TypeAlias = ProclaimResponse  # noqa: Y015
 
-@typing.final
-class ResignRequest(google.protobuf.message.Message):
+@_typing.final
+class ResignRequest(_message.Message):
     """Ends a leadership."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    CAMPAIGN_REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    CAMPAIGN_REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the leadership."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in lock.v1.AcquireRequest."""
-    campaign_request_id: builtins.str
+    campaign_request_id: _builtins.str
     """In place of `fencing_token`: withdraws the Campaign with this UUID; as in lock.v1.ReleaseRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        request_id: builtins.str = ...,
-        campaign_request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        campaign_request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["campaign_request_id", b"campaign_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["campaign_request_id", b"campaign_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResignRequest = ResignRequest
+Global___ResignRequest: _TypeAlias = ResignRequest  # noqa: Y015
 
-@typing.final
-class ResignResponse(google.protobuf.message.Message):
+@_typing.final
+class ResignResponse(_message.Message):
     """The response to a ResignRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision after the change."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResignResponse = ResignResponse
+Global___ResignResponse: _TypeAlias = ResignResponse  # noqa: Y015
 
-@typing.final
-class LeaderRequest(google.protobuf.message.Message):
+@_typing.final
+class LeaderRequest(_message.Message):
     """Requests the current leader."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stale: builtins.bool = ...,
+        name: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LeaderRequest = LeaderRequest
+Global___LeaderRequest: _TypeAlias = LeaderRequest  # noqa: Y015
 
-@typing.final
-class LeaderResponse(google.protobuf.message.Message):
+@_typing.final
+class LeaderResponse(_message.Message):
     """The response to a LeaderRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEADER_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    @property
-    def leader(self) -> global___Leader:
+    @_builtins.property
+    def leader(self) -> Global___Leader:
         """Absent if there is no leader."""
 
     def __init__(
         self,
         *,
-        leader: global___Leader | None = ...,
-        revision: builtins.int = ...,
+        leader: Global___Leader | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["leader", b"leader"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["leader", b"leader", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LeaderResponse = LeaderResponse
+Global___LeaderResponse: _TypeAlias = LeaderResponse  # noqa: Y015
 
-@typing.final
-class ObserveRequest(google.protobuf.message.Message):
+@_typing.final
+class ObserveRequest(_message.Message):
     """Subscribes to an election."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The election's name."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveRequest = ObserveRequest
+Global___ObserveRequest: _TypeAlias = ObserveRequest  # noqa: Y015
 
-@typing.final
-class ObserveResponse(google.protobuf.message.Message):
+@_typing.final
+class ObserveResponse(_message.Message):
     """The state of an election."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEADER_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of this state."""
-    @property
-    def leader(self) -> global___Leader:
+    @_builtins.property
+    def leader(self) -> Global___Leader:
         """Absent if there is no leader."""
 
     def __init__(
         self,
         *,
-        leader: global___Leader | None = ...,
-        revision: builtins.int = ...,
+        leader: Global___Leader | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["leader", b"leader"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["leader", b"leader", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveResponse = ObserveResponse
+Global___ObserveResponse: _TypeAlias = ObserveResponse  # noqa: Y015

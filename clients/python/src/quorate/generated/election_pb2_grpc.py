@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import election_pb2 as quorate_dot_election_dot_v1_dot_election__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/election/v1/election_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/election/v1/election_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class ElectionServiceStub(object):
+class ElectionServiceStub:
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
@@ -72,7 +72,7 @@ class ElectionServiceStub(object):
                 _registered_method=True)
 
 
-class ElectionServiceServicer(object):
+class ElectionServiceServicer:
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
@@ -167,7 +167,7 @@ def add_ElectionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ElectionService(object):
+class ElectionService:
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     LockService/Describe to see the candidates, and in LockService/Break to remove a leader.

@@ -3,19 +3,28 @@
 isort:skip_file
 Leader elections with fencing tokens."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.election_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import election_pb2 as _election_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ElectionServiceStub:
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
@@ -26,50 +35,31 @@ class ElectionServiceStub:
     the leader, with its `value`, and `waiter_count` is the number of other candidates.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Campaign: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.CampaignRequest,
-        quorate.generated.election_pb2.CampaignResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ElectionServiceAsyncStub: ...
+    Campaign: _grpc.UnaryUnaryMultiCallable[_election_pb2.CampaignRequest, _election_pb2.CampaignResponse]
     """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
     has set `keep_place`. The errors are those of LockService/Acquire.
     """
-
-    Renew: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.RenewRequest,
-        quorate.generated.election_pb2.RenewResponse,
-    ]
+    Renew: _grpc.UnaryUnaryMultiCallable[_election_pb2.RenewRequest, _election_pb2.RenewResponse]
     """Extends a leadership by its TTL. FAILED_PRECONDITION if the token is not the leader's."""
-
-    Proclaim: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.ProclaimRequest,
-        quorate.generated.election_pb2.ProclaimResponse,
-    ]
+    Proclaim: _grpc.UnaryUnaryMultiCallable[_election_pb2.ProclaimRequest, _election_pb2.ProclaimResponse]
     """Changes the leader's value, and keeps its token. FAILED_PRECONDITION if the token is not the
     leader's.
     """
-
-    Resign: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.ResignRequest,
-        quorate.generated.election_pb2.ResignResponse,
-    ]
+    Resign: _grpc.UnaryUnaryMultiCallable[_election_pb2.ResignRequest, _election_pb2.ResignResponse]
     """Ends a leadership and elects the next candidate in the same step. FAILED_PRECONDITION if the
     token is not the leader's.
     """
-
-    Leader: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.LeaderRequest,
-        quorate.generated.election_pb2.LeaderResponse,
-    ]
+    Leader: _grpc.UnaryUnaryMultiCallable[_election_pb2.LeaderRequest, _election_pb2.LeaderResponse]
     """Returns the current leader, if there is one."""
-
-    Observe: grpc.UnaryStreamMultiCallable[
-        quorate.generated.election_pb2.ObserveRequest,
-        quorate.generated.election_pb2.ObserveResponse,
-    ]
+    Observe: _grpc.UnaryStreamMultiCallable[_election_pb2.ObserveRequest, _election_pb2.ObserveResponse]
     """Streams the current state, then each change of the leader or its value."""
 
-class ElectionServiceAsyncStub:
+@_typing.type_check_only
+class ElectionServiceAsyncStub(ElectionServiceStub):
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
@@ -78,49 +68,27 @@ class ElectionServiceAsyncStub:
     the leader, with its `value`, and `waiter_count` is the number of other candidates.
     """
 
-    Campaign: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.CampaignRequest,
-        quorate.generated.election_pb2.CampaignResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Campaign: _aio.UnaryUnaryMultiCallable[_election_pb2.CampaignRequest, _election_pb2.CampaignResponse]  # type: ignore[assignment]
     """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
     has set `keep_place`. The errors are those of LockService/Acquire.
     """
-
-    Renew: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.RenewRequest,
-        quorate.generated.election_pb2.RenewResponse,
-    ]
+    Renew: _aio.UnaryUnaryMultiCallable[_election_pb2.RenewRequest, _election_pb2.RenewResponse]  # type: ignore[assignment]
     """Extends a leadership by its TTL. FAILED_PRECONDITION if the token is not the leader's."""
-
-    Proclaim: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.ProclaimRequest,
-        quorate.generated.election_pb2.ProclaimResponse,
-    ]
+    Proclaim: _aio.UnaryUnaryMultiCallable[_election_pb2.ProclaimRequest, _election_pb2.ProclaimResponse]  # type: ignore[assignment]
     """Changes the leader's value, and keeps its token. FAILED_PRECONDITION if the token is not the
     leader's.
     """
-
-    Resign: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.ResignRequest,
-        quorate.generated.election_pb2.ResignResponse,
-    ]
+    Resign: _aio.UnaryUnaryMultiCallable[_election_pb2.ResignRequest, _election_pb2.ResignResponse]  # type: ignore[assignment]
     """Ends a leadership and elects the next candidate in the same step. FAILED_PRECONDITION if the
     token is not the leader's.
     """
-
-    Leader: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.election_pb2.LeaderRequest,
-        quorate.generated.election_pb2.LeaderResponse,
-    ]
+    Leader: _aio.UnaryUnaryMultiCallable[_election_pb2.LeaderRequest, _election_pb2.LeaderResponse]  # type: ignore[assignment]
     """Returns the current leader, if there is one."""
-
-    Observe: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.election_pb2.ObserveRequest,
-        quorate.generated.election_pb2.ObserveResponse,
-    ]
+    Observe: _aio.UnaryStreamMultiCallable[_election_pb2.ObserveRequest, _election_pb2.ObserveResponse]  # type: ignore[assignment]
     """Streams the current state, then each change of the leader or its value."""
 
-class ElectionServiceServicer(metaclass=abc.ABCMeta):
+class ElectionServiceServicer(metaclass=_abc_1.ABCMeta):
     """Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
@@ -129,58 +97,58 @@ class ElectionServiceServicer(metaclass=abc.ABCMeta):
     the leader, with its `value`, and `waiter_count` is the number of other candidates.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Campaign(
         self,
-        request: quorate.generated.election_pb2.CampaignRequest,
+        request: _election_pb2.CampaignRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.election_pb2.CampaignResponse, collections.abc.Awaitable[quorate.generated.election_pb2.CampaignResponse]]:
+    ) -> _typing.Union[_election_pb2.CampaignResponse, _abc.Awaitable[_election_pb2.CampaignResponse]]:
         """Waits until the caller is the leader. Cancelling the call withdraws the candidate, unless it
         has set `keep_place`. The errors are those of LockService/Acquire.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Renew(
         self,
-        request: quorate.generated.election_pb2.RenewRequest,
+        request: _election_pb2.RenewRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.election_pb2.RenewResponse, collections.abc.Awaitable[quorate.generated.election_pb2.RenewResponse]]:
+    ) -> _typing.Union[_election_pb2.RenewResponse, _abc.Awaitable[_election_pb2.RenewResponse]]:
         """Extends a leadership by its TTL. FAILED_PRECONDITION if the token is not the leader's."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Proclaim(
         self,
-        request: quorate.generated.election_pb2.ProclaimRequest,
+        request: _election_pb2.ProclaimRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.election_pb2.ProclaimResponse, collections.abc.Awaitable[quorate.generated.election_pb2.ProclaimResponse]]:
+    ) -> _typing.Union[_election_pb2.ProclaimResponse, _abc.Awaitable[_election_pb2.ProclaimResponse]]:
         """Changes the leader's value, and keeps its token. FAILED_PRECONDITION if the token is not the
         leader's.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Resign(
         self,
-        request: quorate.generated.election_pb2.ResignRequest,
+        request: _election_pb2.ResignRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.election_pb2.ResignResponse, collections.abc.Awaitable[quorate.generated.election_pb2.ResignResponse]]:
+    ) -> _typing.Union[_election_pb2.ResignResponse, _abc.Awaitable[_election_pb2.ResignResponse]]:
         """Ends a leadership and elects the next candidate in the same step. FAILED_PRECONDITION if the
         token is not the leader's.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Leader(
         self,
-        request: quorate.generated.election_pb2.LeaderRequest,
+        request: _election_pb2.LeaderRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.election_pb2.LeaderResponse, collections.abc.Awaitable[quorate.generated.election_pb2.LeaderResponse]]:
+    ) -> _typing.Union[_election_pb2.LeaderResponse, _abc.Awaitable[_election_pb2.LeaderResponse]]:
         """Returns the current leader, if there is one."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Observe(
         self,
-        request: quorate.generated.election_pb2.ObserveRequest,
+        request: _election_pb2.ObserveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.election_pb2.ObserveResponse], collections.abc.AsyncIterator[quorate.generated.election_pb2.ObserveResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_election_pb2.ObserveResponse], _abc.AsyncIterator[_election_pb2.ObserveResponse]]:
         """Streams the current state, then each change of the leader or its value."""
 
-def add_ElectionServiceServicer_to_server(servicer: ElectionServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ElectionServiceServicer_to_server(servicer: ElectionServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -5,31 +5,31 @@ Event streams: append under conditions, read and subscribe with filters from any
 limit what is retained.
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import quorate.generated.kv_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import kv_pb2 as _kv_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _ExpectedState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ExpectedStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ExpectedState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ExpectedStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ExpectedState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     EXPECTED_STATE_UNSPECIFIED: _ExpectedState.ValueType  # 0
     """No requirement."""
     EXPECTED_STATE_NO_STREAM: _ExpectedState.ValueType  # 1
@@ -46,14 +46,14 @@ EXPECTED_STATE_NO_STREAM: ExpectedState.ValueType  # 1
 """The stream must not exist, or must be deleted."""
 EXPECTED_STATE_EXISTS: ExpectedState.ValueType  # 2
 """The stream must exist."""
-global___ExpectedState = ExpectedState
+Global___ExpectedState: _TypeAlias = ExpectedState  # noqa: Y015
 
 class _ErasureState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ErasureStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ErasureState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ErasureStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErasureState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ERASURE_STATE_UNSPECIFIED: _ErasureState.ValueType  # 0
     """Not set."""
     ERASURE_STATE_REMOVING: _ErasureState.ValueType  # 1
@@ -74,490 +74,538 @@ ERASURE_STATE_PURGING: ErasureState.ValueType  # 2
 """The members are purging their files."""
 ERASURE_STATE_DONE: ErasureState.ValueType  # 3
 """No member's files have it."""
-global___ErasureState = ErasureState
+Global___ErasureState: _TypeAlias = ErasureState  # noqa: Y015
 
-@typing.final
-class Event(google.protobuf.message.Message):
+@_typing.final
+class Event(_message.Message):
     """An event to append."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    ID_FIELD_NUMBER: builtins.int
-    TYPE_FIELD_NUMBER: builtins.int
-    DATA_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    TAGS_FIELD_NUMBER: builtins.int
-    CONTENT_TYPE_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    EVENT_TIME_FIELD_NUMBER: builtins.int
-    STREAM_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    TAGS_FIELD_NUMBER: _builtins.int
+    CONTENT_TYPE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    EVENT_TIME_FIELD_NUMBER: _builtins.int
+    STREAM_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """A UUID that identifies the event in its stream. If empty, the server generates one, and a
     retry may append the event twice.
     """
-    type: builtins.str
+    type: _builtins.str
     """The event's type; 1 to 256 bytes."""
-    data: builtins.bytes
+    data: _builtins.bytes
     """The event's payload; at most 1 MiB. It may be absent, which is not the same as empty."""
-    content_type: builtins.str
+    content_type: _builtins.str
     """The media type of the payload, such as `application/json`; at most 256 bytes."""
-    key: builtins.bytes
+    key: _builtins.bytes
     """What the event is about, for consumers that keep the order of each key and for compaction; at
     most 16 KiB. It may be absent, which is not the same as empty.
     """
-    stream: builtins.str
+    stream: _builtins.str
     """The stream to append the event to; empty for the stream of the request."""
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Additional metadata; at most 64 entries and 16 KiB in total."""
 
-    @property
-    def tags(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Labels of the event, by which events are found; at most 32, 256 bytes each, and 8,000 in a
         request.
         """
 
-    @property
-    def headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Header]:
+    @_builtins.property
+    def headers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Header]:
         """Metadata with binary values, in this order; at most 256 headers and 64 KiB in total."""
 
-    @property
-    def event_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def event_time(self) -> _timestamp_pb2.Timestamp:
         """When the event happened, according to the client; it is stored unchanged."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        type: builtins.str = ...,
-        data: builtins.bytes | None = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        tags: collections.abc.Iterable[builtins.str] | None = ...,
-        content_type: builtins.str = ...,
-        key: builtins.bytes | None = ...,
-        headers: collections.abc.Iterable[global___Header] | None = ...,
-        event_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        stream: builtins.str = ...,
+        id: _builtins.str = ...,
+        type: _builtins.str = ...,
+        data: _builtins.bytes | None = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        tags: _abc.Iterable[_builtins.str] | None = ...,
+        content_type: _builtins.str = ...,
+        key: _builtins.bytes | None = ...,
+        headers: _abc.Iterable[Global___Header] | None = ...,
+        event_time: _timestamp_pb2.Timestamp | None = ...,
+        stream: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "stream", b"stream", "tags", b"tags", "type", b"type"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_data", b"_data"]) -> typing.Literal["data"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "stream", b"stream", "tags", b"tags", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__data: _TypeAlias = _typing.Literal["data"]  # noqa: Y015
+    _WhichOneofArgType__data: _TypeAlias = _typing.Literal["_data", b"_data"]  # noqa: Y015
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__data) -> _WhichOneofReturnType__data | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
 
-global___Event = Event
+Global___Event: _TypeAlias = Event  # noqa: Y015
 
-@typing.final
-class Header(google.protobuf.message.Message):
+@_typing.final
+class Header(_message.Message):
     """Metadata with a binary value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name; at most 256 bytes. Several headers may have the same name."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The value. It may be absent, which is not the same as empty."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: builtins.bytes | None = ...,
+        name: _builtins.str = ...,
+        value: _builtins.bytes | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_value", b"_value", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_value", b"_value", "name", b"name", "value", b"value"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_value", b"_value"]) -> typing.Literal["value"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "name", b"name", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
+    _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value) -> _WhichOneofReturnType__value | None: ...
 
-global___Header = Header
+Global___Header: _TypeAlias = Header  # noqa: Y015
 
-@typing.final
-class RecordedEvent(google.protobuf.message.Message):
+@_typing.final
+class RecordedEvent(_message.Message):
     """A recorded event."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    STREAM_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    TYPE_FIELD_NUMBER: builtins.int
-    DATA_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    TAGS_FIELD_NUMBER: builtins.int
-    RECORD_TIME_FIELD_NUMBER: builtins.int
-    CONTENT_TYPE_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    EVENT_TIME_FIELD_NUMBER: builtins.int
-    REDACTED_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    TAGS_FIELD_NUMBER: _builtins.int
+    RECORD_TIME_FIELD_NUMBER: _builtins.int
+    CONTENT_TYPE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    EVENT_TIME_FIELD_NUMBER: _builtins.int
+    REDACTED_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    version: builtins.int
+    version: _builtins.int
     """The event's number in its stream, from 1. Only compaction leaves gaps."""
-    position: builtins.int
+    position: _builtins.int
     """The event's number in the global order, from 1; assigned without gaps and never reused. A jump
     in a read of all streams means that the events in between were deleted.
     """
-    id: builtins.str
+    id: _builtins.str
     """The event's UUID."""
-    type: builtins.str
+    type: _builtins.str
     """The event's type."""
-    data: builtins.bytes
+    data: _builtins.bytes
     """The event's payload, if it has one."""
-    content_type: builtins.str
+    content_type: _builtins.str
     """The media type of the payload."""
-    key: builtins.bytes
+    key: _builtins.bytes
     """What the event is about."""
-    redacted: builtins.bool
+    redacted: _builtins.bool
     """Whether its data, metadata and headers were removed by RedactEvent."""
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Additional metadata."""
 
-    @property
-    def tags(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its labels."""
 
-    @property
-    def record_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def record_time(self) -> _timestamp_pb2.Timestamp:
         """When it was recorded, according to the clocks of a quorum. Decreases only after a repair of
         log time.
         """
 
-    @property
-    def headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Header]:
+    @_builtins.property
+    def headers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Header]:
         """Metadata with binary values."""
 
-    @property
-    def event_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def event_time(self) -> _timestamp_pb2.Timestamp:
         """When the event happened, according to the client."""
 
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        version: builtins.int = ...,
-        position: builtins.int = ...,
-        id: builtins.str = ...,
-        type: builtins.str = ...,
-        data: builtins.bytes | None = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        tags: collections.abc.Iterable[builtins.str] | None = ...,
-        record_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        content_type: builtins.str = ...,
-        key: builtins.bytes | None = ...,
-        headers: collections.abc.Iterable[global___Header] | None = ...,
-        event_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        redacted: builtins.bool = ...,
+        stream: _builtins.str = ...,
+        version: _builtins.int = ...,
+        position: _builtins.int = ...,
+        id: _builtins.str = ...,
+        type: _builtins.str = ...,
+        data: _builtins.bytes | None = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        tags: _abc.Iterable[_builtins.str] | None = ...,
+        record_time: _timestamp_pb2.Timestamp | None = ...,
+        content_type: _builtins.str = ...,
+        key: _builtins.bytes | None = ...,
+        headers: _abc.Iterable[Global___Header] | None = ...,
+        event_time: _timestamp_pb2.Timestamp | None = ...,
+        redacted: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key", "record_time", b"record_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "position", b"position", "record_time", b"record_time", "redacted", b"redacted", "stream", b"stream", "tags", b"tags", "type", b"type", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_data", b"_data"]) -> typing.Literal["data"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key", "record_time", b"record_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "position", b"position", "record_time", b"record_time", "redacted", b"redacted", "stream", b"stream", "tags", b"tags", "type", b"type", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__data: _TypeAlias = _typing.Literal["data"]  # noqa: Y015
+    _WhichOneofArgType__data: _TypeAlias = _typing.Literal["_data", b"_data"]  # noqa: Y015
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__data) -> _WhichOneofReturnType__data | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
 
-global___RecordedEvent = RecordedEvent
+Global___RecordedEvent: _TypeAlias = RecordedEvent  # noqa: Y015
 
-@typing.final
-class EventFilter(google.protobuf.message.Message):
+@_typing.final
+class EventFilter(_message.Message):
     """Selects events. An event matches if it fulfils each field that is set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_PREFIX_FIELD_NUMBER: builtins.int
-    TYPES_FIELD_NUMBER: builtins.int
-    TAGS_FIELD_NUMBER: builtins.int
-    stream_prefix: builtins.str
+    STREAM_PREFIX_FIELD_NUMBER: _builtins.int
+    TYPES_FIELD_NUMBER: _builtins.int
+    TAGS_FIELD_NUMBER: _builtins.int
+    stream_prefix: _builtins.str
     """The beginning of the stream's name."""
-    @property
-    def types(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def types(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The event has one of these types; at most 32."""
 
-    @property
-    def tags(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The event has all of these tags; at most 32."""
 
     def __init__(
         self,
         *,
-        stream_prefix: builtins.str = ...,
-        types: collections.abc.Iterable[builtins.str] | None = ...,
-        tags: collections.abc.Iterable[builtins.str] | None = ...,
+        stream_prefix: _builtins.str = ...,
+        types: _abc.Iterable[_builtins.str] | None = ...,
+        tags: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stream_prefix", b"stream_prefix", "tags", b"tags", "types", b"types"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stream_prefix", b"stream_prefix", "tags", b"tags", "types", b"types"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EventFilter = EventFilter
+Global___EventFilter: _TypeAlias = EventFilter  # noqa: Y015
 
-@typing.final
-class StreamCheck(google.protobuf.message.Message):
+@_typing.final
+class StreamCheck(_message.Message):
     """A required state of one stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    EXPECTED_STATE_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    EXPECTED_STATE_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """The version of the last event; 0 if the stream must not exist or must be deleted."""
-    expected_state: global___ExpectedState.ValueType
+    expected_state: Global___ExpectedState.ValueType
     """A state without a version."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        expected_version: builtins.int = ...,
-        expected_state: global___ExpectedState.ValueType = ...,
+        stream: _builtins.str = ...,
+        expected_version: _builtins.int = ...,
+        expected_state: Global___ExpectedState.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "stream", b"stream"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["expected", b"expected"]) -> typing.Literal["expected_version", "expected_state"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_expected: _TypeAlias = _typing.Literal["expected_version", "expected_state"]  # noqa: Y015
+    _WhichOneofArgType_expected: _TypeAlias = _typing.Literal["expected", b"expected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_expected) -> _WhichOneofReturnType_expected | None: ...
 
-global___StreamCheck = StreamCheck
+Global___StreamCheck: _TypeAlias = StreamCheck  # noqa: Y015
 
-@typing.final
-class AppendCondition(google.protobuf.message.Message):
+@_typing.final
+class AppendCondition(_message.Message):
     """A condition on the events of all streams: the events that a decision depends on have not changed
     since they were read. Deleted events do not count. TOO_LARGE if more than 20,000 rows of the index
     and events have to be read; that can also happen shortly after an upgrade.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NONE_MATCH_FIELD_NUMBER: builtins.int
-    AFTER_FIELD_NUMBER: builtins.int
-    after: builtins.int
+    NONE_MATCH_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    after: _builtins.int
     """The last position that the client has read; 0 includes all events."""
-    @property
-    def none_match(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
+    @_builtins.property
+    def none_match(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventFilter]:
         """No event after `after` matches one of these filters; 1 to 32, each with types or tags."""
 
     def __init__(
         self,
         *,
-        none_match: collections.abc.Iterable[global___EventFilter] | None = ...,
-        after: builtins.int = ...,
+        none_match: _abc.Iterable[Global___EventFilter] | None = ...,
+        after: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["after", b"after", "none_match", b"none_match"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "none_match", b"none_match"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AppendCondition = AppendCondition
+Global___AppendCondition: _TypeAlias = AppendCondition  # noqa: Y015
 
-@typing.final
-class AppendRequest(google.protobuf.message.Message):
+@_typing.final
+class AppendRequest(_message.Message):
     """Appends events to one or several streams."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    EXPECTED_STATE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    CHECKS_FIELD_NUMBER: builtins.int
-    CONDITION_FIELD_NUMBER: builtins.int
-    REQUIRE_LOCK_FIELD_NUMBER: builtins.int
-    RECORD_LIMITS_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    EXPECTED_STATE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    CHECKS_FIELD_NUMBER: _builtins.int
+    CONDITION_FIELD_NUMBER: _builtins.int
+    REQUIRE_LOCK_FIELD_NUMBER: _builtins.int
+    RECORD_LIMITS_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream of all events that do not name one; 1 to 512 bytes. Names that start with `$` are
     reserved.
     """
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """The version of the last event; 0 if the stream must not exist or must be deleted."""
-    expected_state: global___ExpectedState.ValueType
+    expected_state: Global___ExpectedState.ValueType
     """A state without a version."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe, even without event ids: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`."""
-    record_limits: builtins.bool
+    record_limits: _builtins.bool
     """For copies of the records of Kafka's clients: an event's data, key, headers, metadata and tags may have
     3 MiB together, and the first three have no limits of their own.
     """
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """The events; 1 to 1,000, 4 MiB in all."""
 
-    @property
-    def checks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StreamCheck]:
+    @_builtins.property
+    def checks(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamCheck]:
         """Required states of other streams, appended to or not; at most 100."""
 
-    @property
-    def condition(self) -> global___AppendCondition:
+    @_builtins.property
+    def condition(self) -> Global___AppendCondition:
         """A condition on the events of all streams."""
 
-    @property
-    def require_lock(self) -> quorate.generated.kv_pb2.HeldLock:
+    @_builtins.property
+    def require_lock(self) -> _kv_pb2.HeldLock:
         """Appends only while this lock is held with this token; otherwise FAILED_PRECONDITION."""
 
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        events: collections.abc.Iterable[global___Event] | None = ...,
-        expected_version: builtins.int = ...,
-        expected_state: global___ExpectedState.ValueType = ...,
-        request_id: builtins.str = ...,
-        checks: collections.abc.Iterable[global___StreamCheck] | None = ...,
-        condition: global___AppendCondition | None = ...,
-        require_lock: quorate.generated.kv_pb2.HeldLock | None = ...,
-        record_limits: builtins.bool = ...,
+        stream: _builtins.str = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        expected_version: _builtins.int = ...,
+        expected_state: Global___ExpectedState.ValueType = ...,
+        request_id: _builtins.str = ...,
+        checks: _abc.Iterable[Global___StreamCheck] | None = ...,
+        condition: Global___AppendCondition | None = ...,
+        require_lock: _kv_pb2.HeldLock | None = ...,
+        record_limits: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["condition", b"condition", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "require_lock", b"require_lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checks", b"checks", "condition", b"condition", "events", b"events", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "record_limits", b"record_limits", "request_id", b"request_id", "require_lock", b"require_lock", "stream", b"stream"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["expected", b"expected"]) -> typing.Literal["expected_version", "expected_state"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "require_lock", b"require_lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "condition", b"condition", "events", b"events", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "record_limits", b"record_limits", "request_id", b"request_id", "require_lock", b"require_lock", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_expected: _TypeAlias = _typing.Literal["expected_version", "expected_state"]  # noqa: Y015
+    _WhichOneofArgType_expected: _TypeAlias = _typing.Literal["expected", b"expected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_expected) -> _WhichOneofReturnType_expected | None: ...
 
-global___AppendRequest = AppendRequest
+Global___AppendRequest: _TypeAlias = AppendRequest  # noqa: Y015
 
-@typing.final
-class AppendResponse(google.protobuf.message.Message):
+@_typing.final
+class AppendResponse(_message.Message):
     """The response to an AppendRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    FIRST_VERSION_FIELD_NUMBER: builtins.int
-    LAST_VERSION_FIELD_NUMBER: builtins.int
-    FIRST_POSITION_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    DUPLICATE_FIELD_NUMBER: builtins.int
-    STREAMS_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    LAST_VERSION_FIELD_NUMBER: _builtins.int
+    FIRST_POSITION_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    DUPLICATE_FIELD_NUMBER: _builtins.int
+    STREAMS_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name; of several streams, the first one's. The versions are of this stream."""
-    first_version: builtins.int
+    first_version: _builtins.int
     """The version of the first appended event."""
-    last_version: builtins.int
+    last_version: _builtins.int
     """The version of the last appended event; use it as the next `expected_version`."""
-    first_position: builtins.int
+    first_position: _builtins.int
     """The position of the first appended event."""
-    last_position: builtins.int
+    last_position: _builtins.int
     """The position of the last appended event."""
-    duplicate: builtins.bool
+    duplicate: _builtins.bool
     """Whether the events had already been appended, according to their ids."""
-    @property
-    def streams(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AppendedStream]:
+    @_builtins.property
+    def streams(self) -> _containers.RepeatedCompositeFieldContainer[Global___AppendedStream]:
         """Each stream that was appended to, if there are several."""
 
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        first_version: builtins.int = ...,
-        last_version: builtins.int = ...,
-        first_position: builtins.int = ...,
-        last_position: builtins.int = ...,
-        duplicate: builtins.bool = ...,
-        streams: collections.abc.Iterable[global___AppendedStream] | None = ...,
+        stream: _builtins.str = ...,
+        first_version: _builtins.int = ...,
+        last_version: _builtins.int = ...,
+        first_position: _builtins.int = ...,
+        last_position: _builtins.int = ...,
+        duplicate: _builtins.bool = ...,
+        streams: _abc.Iterable[Global___AppendedStream] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["duplicate", b"duplicate", "first_position", b"first_position", "first_version", b"first_version", "last_position", b"last_position", "last_version", b"last_version", "stream", b"stream", "streams", b"streams"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duplicate", b"duplicate", "first_position", b"first_position", "first_version", b"first_version", "last_position", b"last_position", "last_version", b"last_version", "stream", b"stream", "streams", b"streams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AppendResponse = AppendResponse
+Global___AppendResponse: _TypeAlias = AppendResponse  # noqa: Y015
 
-@typing.final
-class AppendedStream(google.protobuf.message.Message):
+@_typing.final
+class AppendedStream(_message.Message):
     """One of several streams that a request appended to."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    FIRST_VERSION_FIELD_NUMBER: builtins.int
-    LAST_VERSION_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    LAST_VERSION_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    first_version: builtins.int
+    first_version: _builtins.int
     """The version of the first appended event."""
-    last_version: builtins.int
+    last_version: _builtins.int
     """The version of the last appended event."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        first_version: builtins.int = ...,
-        last_version: builtins.int = ...,
+        stream: _builtins.str = ...,
+        first_version: _builtins.int = ...,
+        last_version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_version", b"first_version", "last_version", b"last_version", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_version", b"first_version", "last_version", b"last_version", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AppendedStream = AppendedStream
+Global___AppendedStream: _TypeAlias = AppendedStream  # noqa: Y015
 
-@typing.final
-class ReadRequest(google.protobuf.message.Message):
+@_typing.final
+class ReadRequest(_message.Message):
     """Reads events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    FROM_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    FILTERS_FIELD_NUMBER: builtins.int
-    BACKWARDS_FIELD_NUMBER: builtins.int
-    FROM_TIME_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    REPORT_PROGRESS_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    FROM_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    FILTERS_FIELD_NUMBER: _builtins.int
+    BACKWARDS_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    REPORT_PROGRESS_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name; empty reads all streams in the global order."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of events to read; 0 for all."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    backwards: builtins.bool
+    backwards: _builtins.bool
     """Reads from `from` down to the first retained event; with `from` 0, from the last one."""
-    key: builtins.bytes
+    key: _builtins.bytes
     """Returns only events with this key. Keys have no index, so the node reads all events that `filters`
     select.
     """
-    report_progress: builtins.bool
+    report_progress: _builtins.bool
     """Sets `through` in each response, and also responds while no event matches. A reader can then end
     a long search, and continue it later.
     """
-    last_position: builtins.int
+    last_position: _builtins.int
     """To resume one stream: the position of the last event received, whose version is next to `from`.
     If the stream was erased since, its versions belong to other events, and the read fails with
     STREAM_NOT_FOUND. 0 is not checked.
     """
-    @property
-    def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
+    @_builtins.property
+    def filters(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventFilter]:
         """Returns only events that match one of these filters; at most 32. In all streams, types and tags
         are found with an index. In one stream, other events are passed over without being read.
         """
 
-    @property
-    def from_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
         """Starts with the first retained event that was recorded at or after this time; backwards, with the
         last one at or before it. `from` must be 0. After a repair of log time, the start can be earlier:
         at the events that were recorded with the wrong clocks.
@@ -566,94 +614,102 @@ class ReadRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        limit: builtins.int = ...,
-        stale: builtins.bool = ...,
-        filters: collections.abc.Iterable[global___EventFilter] | None = ...,
-        backwards: builtins.bool = ...,
-        from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        key: builtins.bytes | None = ...,
-        report_progress: builtins.bool = ...,
-        last_position: builtins.int = ...,
+        stream: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        stale: _builtins.bool = ...,
+        filters: _abc.Iterable[Global___EventFilter] | None = ...,
+        backwards: _builtins.bool = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        key: _builtins.bytes | None = ...,
+        report_progress: _builtins.bool = ...,
+        last_position: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_key", b"_key", "from_time", b"from_time", "key", b"key"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_key", b"_key", "backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "key", b"key", "last_position", b"last_position", "limit", b"limit", "report_progress", b"report_progress", "stale", b"stale", "stream", b"stream"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "from_time", b"from_time", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "key", b"key", "last_position", b"last_position", "limit", b"limit", "report_progress", b"report_progress", "stale", b"stale", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
 
-global___ReadRequest = ReadRequest
+Global___ReadRequest: _TypeAlias = ReadRequest  # noqa: Y015
 
-@typing.final
-class ReadResponse(google.protobuf.message.Message):
+@_typing.final
+class ReadResponse(_message.Message):
     """A batch of events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    THROUGH_FIELD_NUMBER: builtins.int
-    through: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    THROUGH_FIELD_NUMBER: _builtins.int
+    through: _builtins.int
     """With `report_progress`: the last version or position that was returned or passed over."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RecordedEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordedEvent]:
         """The events in order; empty only with `report_progress`."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___RecordedEvent] | None = ...,
-        through: builtins.int | None = ...,
+        events: _abc.Iterable[Global___RecordedEvent] | None = ...,
+        through: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_through", b"_through", "through", b"through"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_through", b"_through", "events", b"events", "through", b"through"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_through", b"_through"]) -> typing.Literal["through"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_through", b"_through", "through", b"through"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_through", b"_through", "events", b"events", "through", b"through"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__through: _TypeAlias = _typing.Literal["through"]  # noqa: Y015
+    _WhichOneofArgType__through: _TypeAlias = _typing.Literal["_through", b"_through"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__through) -> _WhichOneofReturnType__through | None: ...
 
-global___ReadResponse = ReadResponse
+Global___ReadResponse: _TypeAlias = ReadResponse  # noqa: Y015
 
-@typing.final
-class SubscribeRequest(google.protobuf.message.Message):
+@_typing.final
+class SubscribeRequest(_message.Message):
     """Subscribes to events from a given version or position."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    FROM_FIELD_NUMBER: builtins.int
-    FROM_END_FIELD_NUMBER: builtins.int
-    FILTERS_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    FROM_TIME_FIELD_NUMBER: builtins.int
-    DELETIONS_FIELD_NUMBER: builtins.int
-    FROM_DELETION_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    FROM_FIELD_NUMBER: _builtins.int
+    FROM_END_FIELD_NUMBER: _builtins.int
+    FILTERS_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    DELETIONS_FIELD_NUMBER: _builtins.int
+    FROM_DELETION_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name; empty subscribes to all streams in the global order."""
-    from_end: builtins.bool
+    from_end: _builtins.bool
     """Delivers only events that are appended after the call; `from` must be 0."""
-    cluster_id: builtins.str
+    cluster_id: _builtins.str
     """To resume, the `cluster_id` of the earlier subscription. Another cluster refuses it with
     WRONG_IDENTITY: after a restore, the same numbers belong to other events. Empty is not checked.
     """
-    deletions: builtins.bool
+    deletions: _builtins.bool
     """Also delivers a notice when a selected stream is deleted or one of its events is redacted; types
     and tags of filters do not apply. The last 100,000 notices are kept, and 10,000 older ones of
     each namespace: OUT_OF_RANGE with
     `first_deletion` if the subscriber may have missed an earlier one.
     """
-    from_deletion: builtins.int
+    from_deletion: _builtins.int
     """To resume, the last `next_deletion` that was received. With 0, the notices start after the event
     before the start, so some may be repeated; at the first event or the end, with the next notice.
     """
-    last_position: builtins.int
+    last_position: _builtins.int
     """To resume one stream: a position at which it had the version before `from`, such as that of the
     last event received. If the stream was erased since, its versions belong to other events, and the
     subscription ends with STREAM_NOT_FOUND. 0 is not checked.
     """
-    @property
-    def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
+    @_builtins.property
+    def filters(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventFilter]:
         """Delivers only events that match one of these filters; as in ReadRequest. While none matches,
         responses without events report the position.
         """
 
-    @property
-    def from_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
         """Starts at a time as in ReadRequest, instead of `from` or `from_end`. If no event is that new, it
         starts with the next one. A time more than 10 s ahead of the cluster's clock is refused. To
         resume, unset it and set `from`.
@@ -662,293 +718,320 @@ class SubscribeRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        from_end: builtins.bool = ...,
-        filters: collections.abc.Iterable[global___EventFilter] | None = ...,
-        cluster_id: builtins.str = ...,
-        from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        deletions: builtins.bool = ...,
-        from_deletion: builtins.int = ...,
-        last_position: builtins.int = ...,
+        stream: _builtins.str = ...,
+        from_end: _builtins.bool = ...,
+        filters: _abc.Iterable[Global___EventFilter] | None = ...,
+        cluster_id: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        deletions: _builtins.bool = ...,
+        from_deletion: _builtins.int = ...,
+        last_position: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["from_time", b"from_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "deletions", b"deletions", "filters", b"filters", "from", b"from", "from_deletion", b"from_deletion", "from_end", b"from_end", "from_time", b"from_time", "last_position", b"last_position", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "deletions", b"deletions", "filters", b"filters", "from", b"from", "from_deletion", b"from_deletion", "from_end", b"from_end", "from_time", b"from_time", "last_position", b"last_position", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubscribeRequest = SubscribeRequest
+Global___SubscribeRequest: _TypeAlias = SubscribeRequest  # noqa: Y015
 
-@typing.final
-class Deletion(google.protobuf.message.Message):
+@_typing.final
+class Deletion(_message.Message):
     """The notice that a stream was deleted, or an event redacted."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NUMBER_FIELD_NUMBER: builtins.int
-    STREAM_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    REDACTED_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    STREAM_HASH_FIELD_NUMBER: builtins.int
-    number: builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    STREAM_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REDACTED_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    STREAM_HASH_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
     """Its number among all notices, from 1."""
-    stream: builtins.str
+    stream: _builtins.str
     """The stream's name; empty once that is erased."""
-    version: builtins.int
+    version: _builtins.int
     """The version of the redacted event, or the last version of the deleted stream."""
-    redacted: builtins.bool
+    redacted: _builtins.bool
     """Whether one event was redacted; otherwise the stream was deleted."""
-    position: builtins.int
+    position: _builtins.int
     """The position of the last event of all streams at that time."""
-    stream_hash: builtins.str
+    stream_hash: _builtins.str
     """Once the name is erased, its hash as in Erasure. A subscriber of prefixes gets all notices of
     erased names, except those of other namespaces, but without the hash and the version.
     """
     def __init__(
         self,
         *,
-        number: builtins.int = ...,
-        stream: builtins.str = ...,
-        version: builtins.int = ...,
-        redacted: builtins.bool = ...,
-        position: builtins.int = ...,
-        stream_hash: builtins.str = ...,
+        number: _builtins.int = ...,
+        stream: _builtins.str = ...,
+        version: _builtins.int = ...,
+        redacted: _builtins.bool = ...,
+        position: _builtins.int = ...,
+        stream_hash: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["number", b"number", "position", b"position", "redacted", b"redacted", "stream", b"stream", "stream_hash", b"stream_hash", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "position", b"position", "redacted", b"redacted", "stream", b"stream", "stream_hash", b"stream_hash", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Deletion = Deletion
+Global___Deletion: _TypeAlias = Deletion  # noqa: Y015
 
-@typing.final
-class SubscribeResponse(google.protobuf.message.Message):
+@_typing.final
+class SubscribeResponse(_message.Message):
     """A batch of events, or a marker without events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    DELETIONS_FIELD_NUMBER: builtins.int
-    NEXT_DELETION_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    DELETIONS_FIELD_NUMBER: _builtins.int
+    NEXT_DELETION_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """All matching events up to and including this position of the global order have been delivered."""
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Set each time the stream has caught up: all events that were acknowledged before the call have
     been delivered. A node that cannot reach a majority does not set it.
     """
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Set if this reader was too slow and continues from stored history. No event is lost."""
-    version: builtins.int
+    version: _builtins.int
     """For a subscription to one stream: all events up to and including this version have been
     delivered or were before the start. 0 in a subscription to all streams.
     """
-    cluster_id: builtins.str
+    cluster_id: _builtins.str
     """The cluster whose numbers these are. Only the first response has it."""
-    next_deletion: builtins.int
+    next_deletion: _builtins.int
     """If it asked for them: all notices with lower numbers have been delivered or are not selected."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RecordedEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordedEvent]:
         """The events in order; empty in a marker."""
 
-    @property
-    def deletions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Deletion]:
+    @_builtins.property
+    def deletions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Deletion]:
         """The notices, if the request asked for them. They follow the events of this response."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___RecordedEvent] | None = ...,
-        position: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
-        version: builtins.int = ...,
-        cluster_id: builtins.str = ...,
-        deletions: collections.abc.Iterable[global___Deletion] | None = ...,
-        next_deletion: builtins.int = ...,
+        events: _abc.Iterable[Global___RecordedEvent] | None = ...,
+        position: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
+        version: _builtins.int = ...,
+        cluster_id: _builtins.str = ...,
+        deletions: _abc.Iterable[Global___Deletion] | None = ...,
+        next_deletion: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "cluster_id", b"cluster_id", "deletions", b"deletions", "events", b"events", "fell_behind", b"fell_behind", "next_deletion", b"next_deletion", "position", b"position", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "cluster_id", b"cluster_id", "deletions", b"deletions", "events", b"events", "fell_behind", b"fell_behind", "next_deletion", b"next_deletion", "position", b"position", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubscribeResponse = SubscribeResponse
+Global___SubscribeResponse: _TypeAlias = SubscribeResponse  # noqa: Y015
 
-@typing.final
-class ListStreamsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListStreamsRequest(_message.Message):
     """Requests a list of streams."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only streams whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of streams to return; default and maximum 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    deleted: builtins.bool
+    deleted: _builtins.bool
     """Lists the deleted streams instead. Their names count against a quota until they are erased."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
-        deleted: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
+        deleted: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListStreamsRequest = ListStreamsRequest
+Global___ListStreamsRequest: _TypeAlias = ListStreamsRequest  # noqa: Y015
 
-@typing.final
-class Stream(google.protobuf.message.Message):
+@_typing.final
+class Stream(_message.Message):
     """A stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    CREATE_TIME_FIELD_NUMBER: builtins.int
-    FIRST_VERSION_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    LIMITS_PREFIX_FIELD_NUMBER: builtins.int
-    LAST_REMOVED_POSITION_FIELD_NUMBER: builtins.int
-    DELETED_VERSION_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    CREATE_TIME_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    LIMITS_PREFIX_FIELD_NUMBER: _builtins.int
+    LAST_REMOVED_POSITION_FIELD_NUMBER: _builtins.int
+    DELETED_VERSION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The stream's name."""
-    version: builtins.int
+    version: _builtins.int
     """The version of its last event."""
-    last_position: builtins.int
+    last_position: _builtins.int
     """The position of its last event."""
-    first_version: builtins.int
+    first_version: _builtins.int
     """The version of the first retained event; `version` plus one if none is retained."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The approximate size of its retained events as stored, in bytes, without indexes."""
-    deleted: builtins.bool
+    deleted: _builtins.bool
     """Whether it was deleted and not appended to since."""
-    limits_prefix: builtins.str
+    limits_prefix: _builtins.str
     """The prefix whose rule `limits` come from; unset if they are the stream's own, or if there are none."""
-    last_removed_position: builtins.int
+    last_removed_position: _builtins.int
     """The position of the event before `first_version`; 0 if there is none, or if it was removed below
     feature level 2.
     """
-    deleted_version: builtins.int
+    deleted_version: _builtins.int
     """Its version when it was last deleted; 0 if it never was, or only below feature level 2."""
-    @property
-    def create_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def create_time(self) -> _timestamp_pb2.Timestamp:
         """When its first event was recorded, according to the clocks of a quorum; unset before that."""
 
-    @property
-    def limits(self) -> global___StreamLimits:
+    @_builtins.property
+    def limits(self) -> Global___StreamLimits:
         """The retention limits that apply to it; if unset, all events are retained."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        version: builtins.int = ...,
-        last_position: builtins.int = ...,
-        create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        first_version: builtins.int = ...,
-        bytes: builtins.int = ...,
-        limits: global___StreamLimits | None = ...,
-        deleted: builtins.bool = ...,
-        limits_prefix: builtins.str | None = ...,
-        last_removed_position: builtins.int = ...,
-        deleted_version: builtins.int = ...,
+        name: _builtins.str = ...,
+        version: _builtins.int = ...,
+        last_position: _builtins.int = ...,
+        create_time: _timestamp_pb2.Timestamp | None = ...,
+        first_version: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        limits: Global___StreamLimits | None = ...,
+        deleted: _builtins.bool = ...,
+        limits_prefix: _builtins.str | None = ...,
+        last_removed_position: _builtins.int = ...,
+        deleted_version: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limits_prefix", b"_limits_prefix", "create_time", b"create_time", "limits", b"limits", "limits_prefix", b"limits_prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limits_prefix", b"_limits_prefix", "bytes", b"bytes", "create_time", b"create_time", "deleted", b"deleted", "deleted_version", b"deleted_version", "first_version", b"first_version", "last_position", b"last_position", "last_removed_position", b"last_removed_position", "limits", b"limits", "limits_prefix", b"limits_prefix", "name", b"name", "version", b"version"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_limits_prefix", b"_limits_prefix"]) -> typing.Literal["limits_prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limits_prefix", b"_limits_prefix", "create_time", b"create_time", "limits", b"limits", "limits_prefix", b"limits_prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limits_prefix", b"_limits_prefix", "bytes", b"bytes", "create_time", b"create_time", "deleted", b"deleted", "deleted_version", b"deleted_version", "first_version", b"first_version", "last_position", b"last_position", "last_removed_position", b"last_removed_position", "limits", b"limits", "limits_prefix", b"limits_prefix", "name", b"name", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limits_prefix: _TypeAlias = _typing.Literal["limits_prefix"]  # noqa: Y015
+    _WhichOneofArgType__limits_prefix: _TypeAlias = _typing.Literal["_limits_prefix", b"_limits_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limits_prefix) -> _WhichOneofReturnType__limits_prefix | None: ...
 
-global___Stream = Stream
+Global___Stream: _TypeAlias = Stream  # noqa: Y015
 
-@typing.final
-class StreamLimits(google.protobuf.message.Message):
+@_typing.final
+class StreamLimits(_message.Message):
     """The retention limits of a stream. If one is exceeded, the oldest events are deleted first."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MAX_AGE_FIELD_NUMBER: builtins.int
-    MAX_COUNT_FIELD_NUMBER: builtins.int
-    MAX_BYTES_FIELD_NUMBER: builtins.int
-    COMPACT_FIELD_NUMBER: builtins.int
-    COMPACTION_LAG_FIELD_NUMBER: builtins.int
-    TOMBSTONE_AGE_FIELD_NUMBER: builtins.int
-    max_count: builtins.int
+    MAX_AGE_FIELD_NUMBER: _builtins.int
+    MAX_COUNT_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    COMPACT_FIELD_NUMBER: _builtins.int
+    COMPACTION_LAG_FIELD_NUMBER: _builtins.int
+    TOMBSTONE_AGE_FIELD_NUMBER: _builtins.int
+    max_count: _builtins.int
     """The maximum number of events. In SetStreamLimits as `max_age`."""
-    max_bytes: builtins.int
+    max_bytes: _builtins.int
     """The maximum size in bytes, measured as `Stream.bytes`; the newest event is retained regardless
     of its size. In SetStreamLimits as `max_age`.
     """
-    compact: builtins.bool
+    compact: _builtins.bool
     """Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
     key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
     last event, stay. It excludes `max_count`. In
     SetStreamLimits, unset keeps it.
     """
-    @property
-    def max_age(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def max_age(self) -> _duration_pb2.Duration:
         """The maximum age of an event, in log time; events may be deleted up to a second late. In
         SetStreamLimits, unset keeps the current limit and 0 removes it.
         """
 
-    @property
-    def compaction_lag(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def compaction_lag(self) -> _duration_pb2.Duration:
         """How old the later event must be, in log time; default 10 minutes. In SetStreamLimits as `max_age`."""
 
-    @property
-    def tombstone_age(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def tombstone_age(self) -> _duration_pb2.Duration:
         """How long a tombstone stays after that; default 24 hours. In SetStreamLimits as `max_age`."""
 
     def __init__(
         self,
         *,
-        max_age: google.protobuf.duration_pb2.Duration | None = ...,
-        max_count: builtins.int | None = ...,
-        max_bytes: builtins.int | None = ...,
-        compact: builtins.bool | None = ...,
-        compaction_lag: google.protobuf.duration_pb2.Duration | None = ...,
-        tombstone_age: google.protobuf.duration_pb2.Duration | None = ...,
+        max_age: _duration_pb2.Duration | None = ...,
+        max_count: _builtins.int | None = ...,
+        max_bytes: _builtins.int | None = ...,
+        compact: _builtins.bool | None = ...,
+        compaction_lag: _duration_pb2.Duration | None = ...,
+        tombstone_age: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_compact", b"_compact"]) -> typing.Literal["compact"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_count", b"_max_count"]) -> typing.Literal["max_count"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__compact: _TypeAlias = _typing.Literal["compact"]  # noqa: Y015
+    _WhichOneofArgType__compact: _TypeAlias = _typing.Literal["_compact", b"_compact"]  # noqa: Y015
+    _WhichOneofReturnType__max_bytes: _TypeAlias = _typing.Literal["max_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_bytes: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__max_count: _TypeAlias = _typing.Literal["max_count"]  # noqa: Y015
+    _WhichOneofArgType__max_count: _TypeAlias = _typing.Literal["_max_count", b"_max_count"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__compact) -> _WhichOneofReturnType__compact | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_bytes) -> _WhichOneofReturnType__max_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_count) -> _WhichOneofReturnType__max_count | None: ...
 
-global___StreamLimits = StreamLimits
+Global___StreamLimits: _TypeAlias = StreamLimits  # noqa: Y015
 
-@typing.final
-class ListStreamsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListStreamsResponse(_message.Message):
     """The response to a ListStreamsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAMS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    REMOVALS_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    STREAMS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    REMOVALS_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    last_position: builtins.int
+    last_position: _builtins.int
     """The position of the last event of all streams."""
-    @property
-    def streams(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Stream]:
+    @_builtins.property
+    def streams(self) -> _containers.RepeatedCompositeFieldContainer[Global___Stream]:
         """The streams, ordered by name."""
 
-    @property
-    def removals(self) -> global___Removals:
+    @_builtins.property
+    def removals(self) -> Global___Removals:
         """When streams with the request's prefix last lost events. It can include more streams: all that share
         the prefix up to its last `/`, or up to the first `-` after that. Absent if the prefix has neither,
         or if the caller may not read all those streams.
@@ -957,177 +1040,200 @@ class ListStreamsResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        streams: collections.abc.Iterable[global___Stream] | None = ...,
-        next_page_token: builtins.str = ...,
-        last_position: builtins.int = ...,
-        removals: global___Removals | None = ...,
+        streams: _abc.Iterable[Global___Stream] | None = ...,
+        next_page_token: _builtins.str = ...,
+        last_position: _builtins.int = ...,
+        removals: Global___Removals | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["removals", b"removals"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "removals", b"removals", "streams", b"streams"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["removals", b"removals"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "removals", b"removals", "streams", b"streams"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListStreamsResponse = ListStreamsResponse
+Global___ListStreamsResponse: _TypeAlias = ListStreamsResponse  # noqa: Y015
 
-@typing.final
-class Removals(google.protobuf.message.Message):
+@_typing.final
+class Removals(_message.Message):
     """When some streams last lost events by a trim, a limit, compaction or a deletion."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STAMP_FIELD_NUMBER: builtins.int
-    LAST_DELETION_POSITION_FIELD_NUMBER: builtins.int
-    stamp: builtins.int
+    STAMP_FIELD_NUMBER: _builtins.int
+    LAST_DELETION_POSITION_FIELD_NUMBER: _builtins.int
+    stamp: _builtins.int
     """Changes with each such removal. If it is the same as in an earlier response, there was none between."""
-    last_deletion_position: builtins.int
+    last_deletion_position: _builtins.int
     """No deleted stream had an event after this position; 0 if none was deleted. It also covers erased
     names, and deletions whose notices are no longer kept.
     """
     def __init__(
         self,
         *,
-        stamp: builtins.int = ...,
-        last_deletion_position: builtins.int = ...,
+        stamp: _builtins.int = ...,
+        last_deletion_position: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["last_deletion_position", b"last_deletion_position", "stamp", b"stamp"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_deletion_position", b"last_deletion_position", "stamp", b"stamp"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Removals = Removals
+Global___Removals: _TypeAlias = Removals  # noqa: Y015
 
-@typing.final
-class DescribeStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeStreamRequest(_message.Message):
     """Requests the description of one stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        stale: builtins.bool = ...,
+        stream: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeStreamRequest = DescribeStreamRequest
+Global___DescribeStreamRequest: _TypeAlias = DescribeStreamRequest  # noqa: Y015
 
-@typing.final
-class DescribeStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeStreamResponse(_message.Message):
     """The response to a DescribeStreamRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    @property
-    def stream(self) -> global___Stream:
+    STREAM_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def stream(self) -> Global___Stream:
         """The stream."""
 
     def __init__(
         self,
         *,
-        stream: global___Stream | None = ...,
+        stream: Global___Stream | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stream", b"stream"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stream", b"stream"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeStreamResponse = DescribeStreamResponse
+Global___DescribeStreamResponse: _TypeAlias = DescribeStreamResponse  # noqa: Y015
 
-@typing.final
-class SetStreamLimitsRequest(google.protobuf.message.Message):
+@_typing.final
+class SetStreamLimitsRequest(_message.Message):
     """Sets the retention limits of a stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name, as in AppendRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
-    @property
-    def limits(self) -> global___StreamLimits:
+    @_builtins.property
+    def limits(self) -> Global___StreamLimits:
         """The limits to set or remove; at least one."""
 
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        limits: global___StreamLimits | None = ...,
-        request_id: builtins.str = ...,
+        stream: _builtins.str = ...,
+        limits: Global___StreamLimits | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["limits", b"limits", "request_id", b"request_id", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "request_id", b"request_id", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetStreamLimitsRequest = SetStreamLimitsRequest
+Global___SetStreamLimitsRequest: _TypeAlias = SetStreamLimitsRequest  # noqa: Y015
 
-@typing.final
-class SetStreamLimitsResponse(google.protobuf.message.Message):
+@_typing.final
+class SetStreamLimitsResponse(_message.Message):
     """The response to a SetStreamLimitsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    @property
-    def stream(self) -> global___Stream:
+    STREAM_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def stream(self) -> Global___Stream:
         """The stream with its new limits."""
 
     def __init__(
         self,
         *,
-        stream: global___Stream | None = ...,
+        stream: Global___Stream | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stream", b"stream"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stream", b"stream"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetStreamLimitsResponse = SetStreamLimitsResponse
+Global___SetStreamLimitsResponse: _TypeAlias = SetStreamLimitsResponse  # noqa: Y015
 
-@typing.final
-class PrefixLimits(google.protobuf.message.Message):
+@_typing.final
+class PrefixLimits(_message.Message):
     """The retention limits of the streams with a prefix."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    APPLYING_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    APPLYING_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The beginning of the streams' names; empty for the default of all streams."""
-    applying: builtins.bool
+    applying: _builtins.bool
     """Whether some streams have not been trimmed yet after the last change of the rule."""
-    @property
-    def limits(self) -> global___StreamLimits:
+    @_builtins.property
+    def limits(self) -> Global___StreamLimits:
         """The limits of each stream; unset if the rule was removed."""
 
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        limits: global___StreamLimits | None = ...,
-        applying: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        limits: Global___StreamLimits | None = ...,
+        applying: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["applying", b"applying", "limits", b"limits", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applying", b"applying", "limits", b"limits", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PrefixLimits = PrefixLimits
+Global___PrefixLimits: _TypeAlias = PrefixLimits  # noqa: Y015
 
-@typing.final
-class SetPrefixLimitsRequest(google.protobuf.message.Message):
+@_typing.final
+class SetPrefixLimitsRequest(_message.Message):
     """Sets the rule for a prefix."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix; at most 128 bytes, and not starting with `$`. Empty sets the default of all streams."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
-    @property
-    def limits(self) -> global___StreamLimits:
+    @_builtins.property
+    def limits(self) -> Global___StreamLimits:
         """The limits to set or remove, as in SetStreamLimits; at least one. A rule without limits is
         removed, and its streams follow the next shorter prefix.
         """
@@ -1135,106 +1241,124 @@ class SetPrefixLimitsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        limits: global___StreamLimits | None = ...,
-        request_id: builtins.str = ...,
+        prefix: _builtins.str = ...,
+        limits: Global___StreamLimits | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["limits", b"limits", "prefix", b"prefix", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "prefix", b"prefix", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPrefixLimitsRequest = SetPrefixLimitsRequest
+Global___SetPrefixLimitsRequest: _TypeAlias = SetPrefixLimitsRequest  # noqa: Y015
 
-@typing.final
-class SetPrefixLimitsResponse(google.protobuf.message.Message):
+@_typing.final
+class SetPrefixLimitsResponse(_message.Message):
     """The response to a SetPrefixLimitsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RULE_FIELD_NUMBER: builtins.int
-    @property
-    def rule(self) -> global___PrefixLimits:
+    RULE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rule(self) -> Global___PrefixLimits:
         """The rule with its new limits."""
 
     def __init__(
         self,
         *,
-        rule: global___PrefixLimits | None = ...,
+        rule: Global___PrefixLimits | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["rule", b"rule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["rule", b"rule"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rule", b"rule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rule", b"rule"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPrefixLimitsResponse = SetPrefixLimitsResponse
+Global___SetPrefixLimitsResponse: _TypeAlias = SetPrefixLimitsResponse  # noqa: Y015
 
-@typing.final
-class ListPrefixLimitsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListPrefixLimitsRequest(_message.Message):
     """Requests the rules for prefixes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only rules whose prefixes start with this one; empty lists all."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPrefixLimitsRequest = ListPrefixLimitsRequest
+Global___ListPrefixLimitsRequest: _TypeAlias = ListPrefixLimitsRequest  # noqa: Y015
 
-@typing.final
-class ListPrefixLimitsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListPrefixLimitsResponse(_message.Message):
     """The response to a ListPrefixLimitsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RULES_FIELD_NUMBER: builtins.int
-    @property
-    def rules(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PrefixLimits]:
+    RULES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixLimits]:
         """The rules, ordered by prefix."""
 
     def __init__(
         self,
         *,
-        rules: collections.abc.Iterable[global___PrefixLimits] | None = ...,
+        rules: _abc.Iterable[Global___PrefixLimits] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["rules", b"rules"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPrefixLimitsResponse = ListPrefixLimitsResponse
+Global___ListPrefixLimitsResponse: _TypeAlias = ListPrefixLimitsResponse  # noqa: Y015
 
-@typing.final
-class SetTopicDefaultsRequest(google.protobuf.message.Message):
+@_typing.final
+class SetTopicDefaultsRequest(_message.Message):
     """Changes the cluster's settings for topics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class SettingsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
-    @property
-    def settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The settings to change, by the names that Kafka's brokers use, such as `num.partitions`; at least
         one. An empty value restores the default.
         """
@@ -1242,420 +1366,481 @@ class SetTopicDefaultsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        request_id: builtins.str = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetTopicDefaultsRequest = SetTopicDefaultsRequest
+Global___SetTopicDefaultsRequest: _TypeAlias = SetTopicDefaultsRequest  # noqa: Y015
 
-@typing.final
-class SetTopicDefaultsResponse(google.protobuf.message.Message):
+@_typing.final
+class SetTopicDefaultsResponse(_message.Message):
     """The response to a SetTopicDefaultsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    @property
-    def settings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicDefault]:
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicDefault]:
         """All settings afterwards, ordered by name."""
 
     def __init__(
         self,
         *,
-        settings: collections.abc.Iterable[global___TopicDefault] | None = ...,
+        settings: _abc.Iterable[Global___TopicDefault] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetTopicDefaultsResponse = SetTopicDefaultsResponse
+Global___SetTopicDefaultsResponse: _TypeAlias = SetTopicDefaultsResponse  # noqa: Y015
 
-@typing.final
-class GetTopicDefaultsRequest(google.protobuf.message.Message):
+@_typing.final
+class GetTopicDefaultsRequest(_message.Message):
     """Requests the cluster's settings for topics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetTopicDefaultsRequest = GetTopicDefaultsRequest
+Global___GetTopicDefaultsRequest: _TypeAlias = GetTopicDefaultsRequest  # noqa: Y015
 
-@typing.final
-class GetTopicDefaultsResponse(google.protobuf.message.Message):
+@_typing.final
+class GetTopicDefaultsResponse(_message.Message):
     """The response to a GetTopicDefaultsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    @property
-    def settings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicDefault]:
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicDefault]:
         """All settings, ordered by name."""
 
     def __init__(
         self,
         *,
-        settings: collections.abc.Iterable[global___TopicDefault] | None = ...,
+        settings: _abc.Iterable[Global___TopicDefault] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetTopicDefaultsResponse = GetTopicDefaultsResponse
+Global___GetTopicDefaultsResponse: _TypeAlias = GetTopicDefaultsResponse  # noqa: Y015
 
-@typing.final
-class TopicDefault(google.protobuf.message.Message):
+@_typing.final
+class TopicDefault(_message.Message):
     """A setting of the cluster for topics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    IS_SET_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    IS_SET_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name that Kafka's brokers use."""
-    value: builtins.str
+    value: _builtins.str
     """Its value."""
-    is_set: builtins.bool
+    is_set: _builtins.bool
     """Whether an administrator has set it."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: builtins.str = ...,
-        is_set: builtins.bool = ...,
+        name: _builtins.str = ...,
+        value: _builtins.str = ...,
+        is_set: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["is_set", b"is_set", "name", b"name", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_set", b"is_set", "name", b"name", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TopicDefault = TopicDefault
+Global___TopicDefault: _TypeAlias = TopicDefault  # noqa: Y015
 
-@typing.final
-class TrimStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class TrimStreamRequest(_message.Message):
     """Deletes the oldest events of a stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    BEFORE_VERSION_FIELD_NUMBER: builtins.int
-    BEFORE_POSITION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    BEFORE_VERSION_FIELD_NUMBER: _builtins.int
+    BEFORE_POSITION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    before_version: builtins.int
+    before_version: _builtins.int
     """The first version to keep; at most the last version plus one, which deletes all events."""
-    before_position: builtins.int
+    before_position: _builtins.int
     """The first position to keep; at most the last position of all streams plus one."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        before_version: builtins.int = ...,
-        before_position: builtins.int = ...,
-        request_id: builtins.str = ...,
+        stream: _builtins.str = ...,
+        before_version: _builtins.int = ...,
+        before_position: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["before", b"before", "before_position", b"before_position", "before_version", b"before_version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["before", b"before", "before_position", b"before_position", "before_version", b"before_version", "request_id", b"request_id", "stream", b"stream"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["before", b"before"]) -> typing.Literal["before_version", "before_position"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "before_position", b"before_position", "before_version", b"before_version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "before_position", b"before_position", "before_version", b"before_version", "request_id", b"request_id", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_before: _TypeAlias = _typing.Literal["before_version", "before_position"]  # noqa: Y015
+    _WhichOneofArgType_before: _TypeAlias = _typing.Literal["before", b"before"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_before) -> _WhichOneofReturnType_before | None: ...
 
-global___TrimStreamRequest = TrimStreamRequest
+Global___TrimStreamRequest: _TypeAlias = TrimStreamRequest  # noqa: Y015
 
-@typing.final
-class TrimStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class TrimStreamResponse(_message.Message):
     """The response to a TrimStreamRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    FIRST_VERSION_FIELD_NUMBER: builtins.int
-    TRIMMED_COUNT_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    TRIMMED_COUNT_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    first_version: builtins.int
+    first_version: _builtins.int
     """The version of the first retained event; the last version plus one if none is retained."""
-    trimmed_count: builtins.int
+    trimmed_count: _builtins.int
     """The number of events deleted by this request; 0 if they had already been deleted."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        first_version: builtins.int = ...,
-        trimmed_count: builtins.int = ...,
+        stream: _builtins.str = ...,
+        first_version: _builtins.int = ...,
+        trimmed_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_version", b"first_version", "stream", b"stream", "trimmed_count", b"trimmed_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_version", b"first_version", "stream", b"stream", "trimmed_count", b"trimmed_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TrimStreamResponse = TrimStreamResponse
+Global___TrimStreamResponse: _TypeAlias = TrimStreamResponse  # noqa: Y015
 
-@typing.final
-class DeleteStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteStreamRequest(_message.Message):
     """Deletes a stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    EXPECTED_VERSION_FIELD_NUMBER: builtins.int
-    EXPECTED_STATE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+    EXPECTED_STATE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    expected_version: builtins.int
+    expected_version: _builtins.int
     """The version of the last event."""
-    expected_state: global___ExpectedState.ValueType
+    expected_state: Global___ExpectedState.ValueType
     """A state without a version."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        expected_version: builtins.int = ...,
-        expected_state: global___ExpectedState.ValueType = ...,
-        request_id: builtins.str = ...,
+        stream: _builtins.str = ...,
+        expected_version: _builtins.int = ...,
+        expected_state: Global___ExpectedState.ValueType = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "request_id", b"request_id", "stream", b"stream"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["expected", b"expected"]) -> typing.Literal["expected_version", "expected_state"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "request_id", b"request_id", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_expected: _TypeAlias = _typing.Literal["expected_version", "expected_state"]  # noqa: Y015
+    _WhichOneofArgType_expected: _TypeAlias = _typing.Literal["expected", b"expected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_expected) -> _WhichOneofReturnType_expected | None: ...
 
-global___DeleteStreamRequest = DeleteStreamRequest
+Global___DeleteStreamRequest: _TypeAlias = DeleteStreamRequest  # noqa: Y015
 
-@typing.final
-class DeleteStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteStreamResponse(_message.Message):
     """The response to a DeleteStreamRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    LAST_VERSION_FIELD_NUMBER: builtins.int
-    DELETED_COUNT_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    LAST_VERSION_FIELD_NUMBER: _builtins.int
+    DELETED_COUNT_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    last_version: builtins.int
+    last_version: _builtins.int
     """The version of its last event; a later append continues after it."""
-    deleted_count: builtins.int
+    deleted_count: _builtins.int
     """The number of deleted events."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        last_version: builtins.int = ...,
-        deleted_count: builtins.int = ...,
+        stream: _builtins.str = ...,
+        last_version: _builtins.int = ...,
+        deleted_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted_count", b"deleted_count", "last_version", b"last_version", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_count", b"deleted_count", "last_version", b"last_version", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteStreamResponse = DeleteStreamResponse
+Global___DeleteStreamResponse: _TypeAlias = DeleteStreamResponse  # noqa: Y015
 
-@typing.final
-class RedactEventRequest(google.protobuf.message.Message):
+@_typing.final
+class RedactEventRequest(_message.Message):
     """Redacts an event."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    version: builtins.int
+    version: _builtins.int
     """The event's version."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        version: builtins.int = ...,
-        request_id: builtins.str = ...,
+        stream: _builtins.str = ...,
+        version: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "stream", b"stream", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "stream", b"stream", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RedactEventRequest = RedactEventRequest
+Global___RedactEventRequest: _TypeAlias = RedactEventRequest  # noqa: Y015
 
-@typing.final
-class RedactEventResponse(google.protobuf.message.Message):
+@_typing.final
+class RedactEventResponse(_message.Message):
     """The response to a RedactEventRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POSITION_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """The event's position."""
     def __init__(
         self,
         *,
-        position: builtins.int = ...,
+        position: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["position", b"position"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RedactEventResponse = RedactEventResponse
+Global___RedactEventResponse: _TypeAlias = RedactEventResponse  # noqa: Y015
 
-@typing.final
-class EraseStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class EraseStreamRequest(_message.Message):
     """Starts an erasure."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    stream: builtins.str
+    STREAM_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    stream: _builtins.str
     """The stream's name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AppendRequest."""
     def __init__(
         self,
         *,
-        stream: builtins.str = ...,
-        request_id: builtins.str = ...,
+        stream: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EraseStreamRequest = EraseStreamRequest
+Global___EraseStreamRequest: _TypeAlias = EraseStreamRequest  # noqa: Y015
 
-@typing.final
-class EraseStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class EraseStreamResponse(_message.Message):
     """The response to an EraseStreamRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ERASURE_FIELD_NUMBER: builtins.int
-    @property
-    def erasure(self) -> global___Erasure:
+    ERASURE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def erasure(self) -> Global___Erasure:
         """The erasure."""
 
     def __init__(
         self,
         *,
-        erasure: global___Erasure | None = ...,
+        erasure: Global___Erasure | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["erasure", b"erasure"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["erasure", b"erasure"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["erasure", b"erasure"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["erasure", b"erasure"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EraseStreamResponse = EraseStreamResponse
+Global___EraseStreamResponse: _TypeAlias = EraseStreamResponse  # noqa: Y015
 
-@typing.final
-class DescribeErasureRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeErasureRequest(_message.Message):
     """Requests the state of an erasure."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ERASURE_ID_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    erasure_id: builtins.int
+    ERASURE_ID_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    erasure_id: _builtins.int
     """The erasure's id."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        erasure_id: builtins.int = ...,
-        stale: builtins.bool = ...,
+        erasure_id: _builtins.int = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["erasure_id", b"erasure_id", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["erasure_id", b"erasure_id", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeErasureRequest = DescribeErasureRequest
+Global___DescribeErasureRequest: _TypeAlias = DescribeErasureRequest  # noqa: Y015
 
-@typing.final
-class DescribeErasureResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeErasureResponse(_message.Message):
     """The response to a DescribeErasureRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ERASURE_FIELD_NUMBER: builtins.int
-    @property
-    def erasure(self) -> global___Erasure:
+    ERASURE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def erasure(self) -> Global___Erasure:
         """The erasure."""
 
     def __init__(
         self,
         *,
-        erasure: global___Erasure | None = ...,
+        erasure: Global___Erasure | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["erasure", b"erasure"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["erasure", b"erasure"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["erasure", b"erasure"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["erasure", b"erasure"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeErasureResponse = DescribeErasureResponse
+Global___DescribeErasureResponse: _TypeAlias = DescribeErasureResponse  # noqa: Y015
 
-@typing.final
-class Erasure(google.protobuf.message.Message):
+@_typing.final
+class Erasure(_message.Message):
     """The removal of a stream's deleted data from the files of all members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ERASURE_ID_FIELD_NUMBER: builtins.int
-    STREAM_HASH_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    ERASES_NAME_FIELD_NUMBER: builtins.int
-    WAITING_NODE_IDS_FIELD_NUMBER: builtins.int
-    REMAINDERS_FIELD_NUMBER: builtins.int
-    START_TIME_FIELD_NUMBER: builtins.int
-    END_TIME_FIELD_NUMBER: builtins.int
-    END_INDEX_FIELD_NUMBER: builtins.int
-    ARCHIVES_FIELD_NUMBER: builtins.int
-    erasure_id: builtins.int
+    ERASURE_ID_FIELD_NUMBER: _builtins.int
+    STREAM_HASH_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    ERASES_NAME_FIELD_NUMBER: _builtins.int
+    WAITING_NODE_IDS_FIELD_NUMBER: _builtins.int
+    REMAINDERS_FIELD_NUMBER: _builtins.int
+    START_TIME_FIELD_NUMBER: _builtins.int
+    END_TIME_FIELD_NUMBER: _builtins.int
+    END_INDEX_FIELD_NUMBER: _builtins.int
+    ARCHIVES_FIELD_NUMBER: _builtins.int
+    erasure_id: _builtins.int
     """Its id, from 1."""
-    stream_hash: builtins.str
+    stream_hash: _builtins.str
     """The salted hash of the stream's name, as `$audit` shows it."""
-    state: global___ErasureState.ValueType
+    state: Global___ErasureState.ValueType
     """How far it is."""
-    erases_name: builtins.bool
+    erases_name: _builtins.bool
     """Whether it removes the stream's name too."""
-    end_index: builtins.int
+    end_index: _builtins.int
     """The log index at which it was done; 0 before that, or if it was done below feature level 2."""
-    @property
-    def waiting_node_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def waiting_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The members that have not purged their files yet."""
 
-    @property
-    def remainders(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Remainder]:
+    @_builtins.property
+    def remainders(self) -> _containers.RepeatedCompositeFieldContainer[Global___Remainder]:
         """What may still hold the data or the name, and is not erased."""
 
-    @property
-    def start_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def start_time(self) -> _timestamp_pb2.Timestamp:
         """When it was started."""
 
-    @property
-    def end_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def end_time(self) -> _timestamp_pb2.Timestamp:
         """When it was done."""
 
-    @property
-    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchivedCopy]:
+    @_builtins.property
+    def archives(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedCopy]:
         """The archives that still have the data. An erasure neither changes them nor waits for them."""
 
     def __init__(
         self,
         *,
-        erasure_id: builtins.int = ...,
-        stream_hash: builtins.str = ...,
-        state: global___ErasureState.ValueType = ...,
-        erases_name: builtins.bool = ...,
-        waiting_node_ids: collections.abc.Iterable[builtins.int] | None = ...,
-        remainders: collections.abc.Iterable[global___Remainder] | None = ...,
-        start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        end_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        end_index: builtins.int = ...,
-        archives: collections.abc.Iterable[global___ArchivedCopy] | None = ...,
+        erasure_id: _builtins.int = ...,
+        stream_hash: _builtins.str = ...,
+        state: Global___ErasureState.ValueType = ...,
+        erases_name: _builtins.bool = ...,
+        waiting_node_ids: _abc.Iterable[_builtins.int] | None = ...,
+        remainders: _abc.Iterable[Global___Remainder] | None = ...,
+        start_time: _timestamp_pb2.Timestamp | None = ...,
+        end_time: _timestamp_pb2.Timestamp | None = ...,
+        end_index: _builtins.int = ...,
+        archives: _abc.Iterable[Global___ArchivedCopy] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["end_time", b"end_time", "start_time", b"start_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archives", b"archives", "end_index", b"end_index", "end_time", b"end_time", "erases_name", b"erases_name", "erasure_id", b"erasure_id", "remainders", b"remainders", "start_time", b"start_time", "state", b"state", "stream_hash", b"stream_hash", "waiting_node_ids", b"waiting_node_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "start_time", b"start_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "end_index", b"end_index", "end_time", b"end_time", "erases_name", b"erases_name", "erasure_id", b"erasure_id", "remainders", b"remainders", "start_time", b"start_time", "state", b"state", "stream_hash", b"stream_hash", "waiting_node_ids", b"waiting_node_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Erasure = Erasure
+Global___Erasure: _TypeAlias = Erasure  # noqa: Y015
 
-@typing.final
-class ArchivedCopy(google.protobuf.message.Message):
+@_typing.final
+class ArchivedCopy(_message.Message):
     """An archive that has what an erasure removes from the members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ARCHIVE_FIELD_NUMBER: builtins.int
-    UNTIL_FIELD_NUMBER: builtins.int
-    archive: builtins.str
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
+    archive: _builtins.str
     """The archive's name."""
-    @property
-    def until(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def until(self) -> _timestamp_pb2.Timestamp:
         """By when its retention deletes the data, if its archiver runs. Unset until the erasure is done, and
         for an archive without a retention.
         """
@@ -1663,170 +1848,193 @@ class ArchivedCopy(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        archive: builtins.str = ...,
-        until: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        archive: _builtins.str = ...,
+        until: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["until", b"until"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archive", b"archive", "until", b"until"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["until", b"until"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "until", b"until"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ArchivedCopy = ArchivedCopy
+Global___ArchivedCopy: _TypeAlias = ArchivedCopy  # noqa: Y015
 
-@typing.final
-class Remainder(google.protobuf.message.Message):
+@_typing.final
+class Remainder(_message.Message):
     """An object that an erasure leaves alone."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KIND_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    kind: builtins.str
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
     """Its kind: `query`, `source`, `group`, `role` or `prefix`; `record` for audit events and erasures that a
     tenant may not change; or `more` if the list is cut.
     """
-    name: builtins.str
+    name: _builtins.str
     """Its name, in which the hash replaces an erased name."""
-    detail: builtins.str
+    detail: _builtins.str
     """What it holds, and how to remove it."""
     def __init__(
         self,
         *,
-        kind: builtins.str = ...,
-        name: builtins.str = ...,
-        detail: builtins.str = ...,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        detail: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["detail", b"detail", "kind", b"kind", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "kind", b"kind", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Remainder = Remainder
+Global___Remainder: _TypeAlias = Remainder  # noqa: Y015
 
-@typing.final
-class ListTopicsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListTopicsRequest(_message.Message):
     """Requests a list of Kafka's topics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    WITH_PARTITIONS_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    WITH_PARTITIONS_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only topics whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of topics to return; default and maximum 1,000. A page of large topics has fewer."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    with_partitions: builtins.bool
+    with_partitions: _builtins.bool
     """Also returns the partitions of each topic."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
-        with_partitions: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
+        with_partitions: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale", "with_partitions", b"with_partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale", "with_partitions", b"with_partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTopicsRequest = ListTopicsRequest
+Global___ListTopicsRequest: _TypeAlias = ListTopicsRequest  # noqa: Y015
 
-@typing.final
-class ListTopicsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListTopicsResponse(_message.Message):
     """The response to a ListTopicsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPICS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    TOPICS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicSummary]:
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicSummary]:
         """The topics of which the caller may read a partition, ordered by name. A page may be empty."""
 
     def __init__(
         self,
         *,
-        topics: collections.abc.Iterable[global___TopicSummary] | None = ...,
-        next_page_token: builtins.str = ...,
+        topics: _abc.Iterable[Global___TopicSummary] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "topics", b"topics"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTopicsResponse = ListTopicsResponse
+Global___ListTopicsResponse: _TypeAlias = ListTopicsResponse  # noqa: Y015
 
-@typing.final
-class TopicSummary(google.protobuf.message.Message):
+@_typing.final
+class TopicSummary(_message.Message):
     """A topic of Kafka's clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PARTITION_COUNT_FIELD_NUMBER: builtins.int
-    FIRST_STREAM_FIELD_NUMBER: builtins.int
-    LAST_STREAM_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTITION_COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_STREAM_FIELD_NUMBER: _builtins.int
+    LAST_STREAM_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name, with its namespace."""
-    partition_count: builtins.int
+    partition_count: _builtins.int
     """The number of its partitions."""
-    first_stream: builtins.str
+    first_stream: _builtins.str
     """The stream of its first partition."""
-    last_stream: builtins.str
+    last_stream: _builtins.str
     """The stream of its last partition."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The sum of `Stream.bytes` of the partitions that the caller may read."""
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PartitionSummary]:
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionSummary]:
         """With `with_partitions`: the partitions that the caller may read, in order."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        partition_count: builtins.int = ...,
-        first_stream: builtins.str = ...,
-        last_stream: builtins.str = ...,
-        bytes: builtins.int = ...,
-        partitions: collections.abc.Iterable[global___PartitionSummary] | None = ...,
+        name: _builtins.str = ...,
+        partition_count: _builtins.int = ...,
+        first_stream: _builtins.str = ...,
+        last_stream: _builtins.str = ...,
+        bytes: _builtins.int = ...,
+        partitions: _abc.Iterable[Global___PartitionSummary] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "first_stream", b"first_stream", "last_stream", b"last_stream", "name", b"name", "partition_count", b"partition_count", "partitions", b"partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "first_stream", b"first_stream", "last_stream", b"last_stream", "name", b"name", "partition_count", b"partition_count", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TopicSummary = TopicSummary
+Global___TopicSummary: _TypeAlias = TopicSummary  # noqa: Y015
 
-@typing.final
-class PartitionSummary(google.protobuf.message.Message):
+@_typing.final
+class PartitionSummary(_message.Message):
     """A partition of a topic. The stream of partition P is `TOPIC:P`, except for the topic's `first_stream`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    BASE_VERSION_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    partition: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    BASE_VERSION_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
     """Its number, from 0."""
-    start_offset: builtins.int
+    start_offset: _builtins.int
     """The first retained offset; `end_offset` if there is none."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The offset of the next record."""
-    base_version: builtins.int
+    base_version: _builtins.int
     """The version of its stream's event at offset 0."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """Its size, as `Stream.bytes`."""
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        start_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        base_version: builtins.int = ...,
-        bytes: builtins.int = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        base_version: _builtins.int = ...,
+        bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["base_version", b"base_version", "bytes", b"bytes", "end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base_version", b"base_version", "bytes", b"bytes", "end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PartitionSummary = PartitionSummary
+Global___PartitionSummary: _TypeAlias = PartitionSummary  # noqa: Y015

@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import event_pb2 as quorate_dot_event_dot_v1_dot_event__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/event/v1/event_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/event/v1/event_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class EventServiceStub(object):
+class EventServiceStub:
     """Stores streams of events, with one global order over all streams.
     """
 
@@ -117,7 +117,7 @@ class EventServiceStub(object):
                 _registered_method=True)
 
 
-class EventServiceServicer(object):
+class EventServiceServicer:
     """Stores streams of events, with one global order over all streams.
     """
 
@@ -347,7 +347,7 @@ def add_EventServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class EventService(object):
+class EventService:
     """Stores streams of events, with one global order over all streams.
     """
 

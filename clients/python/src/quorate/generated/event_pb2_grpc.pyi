@@ -5,28 +5,37 @@ Event streams: append under conditions, read and subscribe with filters from any
 limit what is retained.
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.event_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import event_pb2 as _event_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class EventServiceStub:
     """Stores streams of events, with one global order over all streams."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Append: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.AppendRequest,
-        quorate.generated.event_pb2.AppendResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> EventServiceAsyncStub: ...
+    Append: _grpc.UnaryUnaryMultiCallable[_event_pb2.AppendRequest, _event_pb2.AppendResponse]
     """Appends events to one or several streams atomically. ABORTED if a stream does not have its
     expected version, with the actual versions of all such streams as far as they fit into 4 KiB, or
     if an event matches the condition. Event ids make retries safe as long as the events are retained: a retry with the
@@ -34,20 +43,12 @@ class EventServiceStub:
     exist, an event has another type, data, content type, key or tags, or the expected version
     includes the event. Metadata, headers and event times are not compared.
     """
-
-    Read: grpc.UnaryStreamMultiCallable[
-        quorate.generated.event_pb2.ReadRequest,
-        quorate.generated.event_pb2.ReadResponse,
-    ]
+    Read: _grpc.UnaryStreamMultiCallable[_event_pb2.ReadRequest, _event_pb2.ReadResponse]
     """Reads the events of a stream, or of all streams, up to the current end.
     NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
     is lower, in either direction.
     """
-
-    Subscribe: grpc.UnaryStreamMultiCallable[
-        quorate.generated.event_pb2.SubscribeRequest,
-        quorate.generated.event_pb2.SubscribeResponse,
-    ]
+    Subscribe: _grpc.UnaryStreamMultiCallable[_event_pb2.SubscribeRequest, _event_pb2.SubscribeResponse]
     """Streams events from a given version or position: first the retained ones, then new ones. If the
     stream does not exist yet, the subscription waits for it. Slow readers are served from stored
     history and never slow down writers. OUT_OF_RANGE with the first retained version if events
@@ -55,110 +56,57 @@ class EventServiceStub:
     or if `from_time` is in the future.
     INVALID_ARGUMENT for a name that no stream can have.
     """
-
-    ListStreams: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListStreamsRequest,
-        quorate.generated.event_pb2.ListStreamsResponse,
-    ]
+    ListStreams: _grpc.UnaryUnaryMultiCallable[_event_pb2.ListStreamsRequest, _event_pb2.ListStreamsResponse]
     """Lists the streams that exist or have limits of their own."""
-
-    ListTopics: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListTopicsRequest,
-        quorate.generated.event_pb2.ListTopicsResponse,
-    ]
+    ListTopics: _grpc.UnaryUnaryMultiCallable[_event_pb2.ListTopicsRequest, _event_pb2.ListTopicsResponse]
     """Lists the topics that Kafka's clients have created, also those without records."""
-
-    DescribeStream: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DescribeStreamRequest,
-        quorate.generated.event_pb2.DescribeStreamResponse,
-    ]
+    DescribeStream: _grpc.UnaryUnaryMultiCallable[_event_pb2.DescribeStreamRequest, _event_pb2.DescribeStreamResponse]
     """Describes one stream, even if it was deleted. NOT_FOUND if it never existed."""
-
-    SetStreamLimits: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetStreamLimitsRequest,
-        quorate.generated.event_pb2.SetStreamLimitsResponse,
-    ]
+    SetStreamLimits: _grpc.UnaryUnaryMultiCallable[_event_pb2.SetStreamLimitsRequest, _event_pb2.SetStreamLimitsResponse]
     """Sets the retention limits of a stream. They apply to existing and future events, and can be set
     before the first event.
     """
-
-    SetPrefixLimits: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetPrefixLimitsRequest,
-        quorate.generated.event_pb2.SetPrefixLimitsResponse,
-    ]
+    SetPrefixLimits: _grpc.UnaryUnaryMultiCallable[_event_pb2.SetPrefixLimitsRequest, _event_pb2.SetPrefixLimitsResponse]
     """Sets the rule for a prefix: the retention limits of each existing and future stream whose name
     starts with it. A stream follows one set of limits: its own if it has any, or else those of its
     longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
     """
-
-    ListPrefixLimits: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListPrefixLimitsRequest,
-        quorate.generated.event_pb2.ListPrefixLimitsResponse,
-    ]
+    ListPrefixLimits: _grpc.UnaryUnaryMultiCallable[_event_pb2.ListPrefixLimitsRequest, _event_pb2.ListPrefixLimitsResponse]
     """Lists the rules for prefixes."""
-
-    SetTopicDefaults: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetTopicDefaultsRequest,
-        quorate.generated.event_pb2.SetTopicDefaultsResponse,
-    ]
+    SetTopicDefaults: _grpc.UnaryUnaryMultiCallable[_event_pb2.SetTopicDefaultsRequest, _event_pb2.SetTopicDefaultsResponse]
     """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
-
-    GetTopicDefaults: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.GetTopicDefaultsRequest,
-        quorate.generated.event_pb2.GetTopicDefaultsResponse,
-    ]
+    GetTopicDefaults: _grpc.UnaryUnaryMultiCallable[_event_pb2.GetTopicDefaultsRequest, _event_pb2.GetTopicDefaultsResponse]
     """Returns those settings."""
-
-    TrimStream: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.TrimStreamRequest,
-        quorate.generated.event_pb2.TrimStreamResponse,
-    ]
+    TrimStream: _grpc.UnaryUnaryMultiCallable[_event_pb2.TrimStreamRequest, _event_pb2.TrimStreamResponse]
     """Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
     does not exist; OUT_OF_RANGE if the version or position is beyond its next event.
     """
-
-    DeleteStream: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DeleteStreamRequest,
-        quorate.generated.event_pb2.DeleteStreamResponse,
-    ]
+    DeleteStream: _grpc.UnaryUnaryMultiCallable[_event_pb2.DeleteStreamRequest, _event_pb2.DeleteStreamResponse]
     """Deletes all events of a stream, and its limits. A later append creates the stream again and
     continues with the next version, so that a version never refers to two events. NOT_FOUND if
     the stream does not exist; ABORTED with the actual version if the expected version does not
     match.
     """
-
-    RedactEvent: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.RedactEventRequest,
-        quorate.generated.event_pb2.RedactEventResponse,
-    ]
+    RedactEvent: _grpc.UnaryUnaryMultiCallable[_event_pb2.RedactEventRequest, _event_pb2.RedactEventResponse]
     """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
     NOT_FOUND if the stream does not retain the event.
     """
-
-    EraseStream: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.EraseStreamRequest,
-        quorate.generated.event_pb2.EraseStreamResponse,
-    ]
+    EraseStream: _grpc.UnaryUnaryMultiCallable[_event_pb2.EraseStreamRequest, _event_pb2.EraseStreamResponse]
     """Starts to remove from the files of all members what a stream no longer retains: its deleted,
     trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
     and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
     """
-
-    DescribeErasure: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DescribeErasureRequest,
-        quorate.generated.event_pb2.DescribeErasureResponse,
-    ]
+    DescribeErasure: _grpc.UnaryUnaryMultiCallable[_event_pb2.DescribeErasureRequest, _event_pb2.DescribeErasureResponse]
     """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
     its namespace.
     """
 
-class EventServiceAsyncStub:
+@_typing.type_check_only
+class EventServiceAsyncStub(EventServiceStub):
     """Stores streams of events, with one global order over all streams."""
 
-    Append: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.AppendRequest,
-        quorate.generated.event_pb2.AppendResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Append: _aio.UnaryUnaryMultiCallable[_event_pb2.AppendRequest, _event_pb2.AppendResponse]  # type: ignore[assignment]
     """Appends events to one or several streams atomically. ABORTED if a stream does not have its
     expected version, with the actual versions of all such streams as far as they fit into 4 KiB, or
     if an event matches the condition. Event ids make retries safe as long as the events are retained: a retry with the
@@ -166,20 +114,12 @@ class EventServiceAsyncStub:
     exist, an event has another type, data, content type, key or tags, or the expected version
     includes the event. Metadata, headers and event times are not compared.
     """
-
-    Read: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.event_pb2.ReadRequest,
-        quorate.generated.event_pb2.ReadResponse,
-    ]
+    Read: _aio.UnaryStreamMultiCallable[_event_pb2.ReadRequest, _event_pb2.ReadResponse]  # type: ignore[assignment]
     """Reads the events of a stream, or of all streams, up to the current end.
     NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
     is lower, in either direction.
     """
-
-    Subscribe: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.event_pb2.SubscribeRequest,
-        quorate.generated.event_pb2.SubscribeResponse,
-    ]
+    Subscribe: _aio.UnaryStreamMultiCallable[_event_pb2.SubscribeRequest, _event_pb2.SubscribeResponse]  # type: ignore[assignment]
     """Streams events from a given version or position: first the retained ones, then new ones. If the
     stream does not exist yet, the subscription waits for it. Slow readers are served from stored
     history and never slow down writers. OUT_OF_RANGE with the first retained version if events
@@ -187,112 +127,60 @@ class EventServiceAsyncStub:
     or if `from_time` is in the future.
     INVALID_ARGUMENT for a name that no stream can have.
     """
-
-    ListStreams: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListStreamsRequest,
-        quorate.generated.event_pb2.ListStreamsResponse,
-    ]
+    ListStreams: _aio.UnaryUnaryMultiCallable[_event_pb2.ListStreamsRequest, _event_pb2.ListStreamsResponse]  # type: ignore[assignment]
     """Lists the streams that exist or have limits of their own."""
-
-    ListTopics: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListTopicsRequest,
-        quorate.generated.event_pb2.ListTopicsResponse,
-    ]
+    ListTopics: _aio.UnaryUnaryMultiCallable[_event_pb2.ListTopicsRequest, _event_pb2.ListTopicsResponse]  # type: ignore[assignment]
     """Lists the topics that Kafka's clients have created, also those without records."""
-
-    DescribeStream: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DescribeStreamRequest,
-        quorate.generated.event_pb2.DescribeStreamResponse,
-    ]
+    DescribeStream: _aio.UnaryUnaryMultiCallable[_event_pb2.DescribeStreamRequest, _event_pb2.DescribeStreamResponse]  # type: ignore[assignment]
     """Describes one stream, even if it was deleted. NOT_FOUND if it never existed."""
-
-    SetStreamLimits: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetStreamLimitsRequest,
-        quorate.generated.event_pb2.SetStreamLimitsResponse,
-    ]
+    SetStreamLimits: _aio.UnaryUnaryMultiCallable[_event_pb2.SetStreamLimitsRequest, _event_pb2.SetStreamLimitsResponse]  # type: ignore[assignment]
     """Sets the retention limits of a stream. They apply to existing and future events, and can be set
     before the first event.
     """
-
-    SetPrefixLimits: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetPrefixLimitsRequest,
-        quorate.generated.event_pb2.SetPrefixLimitsResponse,
-    ]
+    SetPrefixLimits: _aio.UnaryUnaryMultiCallable[_event_pb2.SetPrefixLimitsRequest, _event_pb2.SetPrefixLimitsResponse]  # type: ignore[assignment]
     """Sets the rule for a prefix: the retention limits of each existing and future stream whose name
     starts with it. A stream follows one set of limits: its own if it has any, or else those of its
     longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
     """
-
-    ListPrefixLimits: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.ListPrefixLimitsRequest,
-        quorate.generated.event_pb2.ListPrefixLimitsResponse,
-    ]
+    ListPrefixLimits: _aio.UnaryUnaryMultiCallable[_event_pb2.ListPrefixLimitsRequest, _event_pb2.ListPrefixLimitsResponse]  # type: ignore[assignment]
     """Lists the rules for prefixes."""
-
-    SetTopicDefaults: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.SetTopicDefaultsRequest,
-        quorate.generated.event_pb2.SetTopicDefaultsResponse,
-    ]
+    SetTopicDefaults: _aio.UnaryUnaryMultiCallable[_event_pb2.SetTopicDefaultsRequest, _event_pb2.SetTopicDefaultsResponse]  # type: ignore[assignment]
     """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
-
-    GetTopicDefaults: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.GetTopicDefaultsRequest,
-        quorate.generated.event_pb2.GetTopicDefaultsResponse,
-    ]
+    GetTopicDefaults: _aio.UnaryUnaryMultiCallable[_event_pb2.GetTopicDefaultsRequest, _event_pb2.GetTopicDefaultsResponse]  # type: ignore[assignment]
     """Returns those settings."""
-
-    TrimStream: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.TrimStreamRequest,
-        quorate.generated.event_pb2.TrimStreamResponse,
-    ]
+    TrimStream: _aio.UnaryUnaryMultiCallable[_event_pb2.TrimStreamRequest, _event_pb2.TrimStreamResponse]  # type: ignore[assignment]
     """Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
     does not exist; OUT_OF_RANGE if the version or position is beyond its next event.
     """
-
-    DeleteStream: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DeleteStreamRequest,
-        quorate.generated.event_pb2.DeleteStreamResponse,
-    ]
+    DeleteStream: _aio.UnaryUnaryMultiCallable[_event_pb2.DeleteStreamRequest, _event_pb2.DeleteStreamResponse]  # type: ignore[assignment]
     """Deletes all events of a stream, and its limits. A later append creates the stream again and
     continues with the next version, so that a version never refers to two events. NOT_FOUND if
     the stream does not exist; ABORTED with the actual version if the expected version does not
     match.
     """
-
-    RedactEvent: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.RedactEventRequest,
-        quorate.generated.event_pb2.RedactEventResponse,
-    ]
+    RedactEvent: _aio.UnaryUnaryMultiCallable[_event_pb2.RedactEventRequest, _event_pb2.RedactEventResponse]  # type: ignore[assignment]
     """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
     NOT_FOUND if the stream does not retain the event.
     """
-
-    EraseStream: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.EraseStreamRequest,
-        quorate.generated.event_pb2.EraseStreamResponse,
-    ]
+    EraseStream: _aio.UnaryUnaryMultiCallable[_event_pb2.EraseStreamRequest, _event_pb2.EraseStreamResponse]  # type: ignore[assignment]
     """Starts to remove from the files of all members what a stream no longer retains: its deleted,
     trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
     and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
     """
-
-    DescribeErasure: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.event_pb2.DescribeErasureRequest,
-        quorate.generated.event_pb2.DescribeErasureResponse,
-    ]
+    DescribeErasure: _aio.UnaryUnaryMultiCallable[_event_pb2.DescribeErasureRequest, _event_pb2.DescribeErasureResponse]  # type: ignore[assignment]
     """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
     its namespace.
     """
 
-class EventServiceServicer(metaclass=abc.ABCMeta):
+class EventServiceServicer(metaclass=_abc_1.ABCMeta):
     """Stores streams of events, with one global order over all streams."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Append(
         self,
-        request: quorate.generated.event_pb2.AppendRequest,
+        request: _event_pb2.AppendRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.AppendResponse, collections.abc.Awaitable[quorate.generated.event_pb2.AppendResponse]]:
+    ) -> _typing.Union[_event_pb2.AppendResponse, _abc.Awaitable[_event_pb2.AppendResponse]]:
         """Appends events to one or several streams atomically. ABORTED if a stream does not have its
         expected version, with the actual versions of all such streams as far as they fit into 4 KiB, or
         if an event matches the condition. Event ids make retries safe as long as the events are retained: a retry with the
@@ -301,23 +189,23 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         includes the event. Metadata, headers and event times are not compared.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Read(
         self,
-        request: quorate.generated.event_pb2.ReadRequest,
+        request: _event_pb2.ReadRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.event_pb2.ReadResponse], collections.abc.AsyncIterator[quorate.generated.event_pb2.ReadResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_event_pb2.ReadResponse], _abc.AsyncIterator[_event_pb2.ReadResponse]]:
         """Reads the events of a stream, or of all streams, up to the current end.
         NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
         is lower, in either direction.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Subscribe(
         self,
-        request: quorate.generated.event_pb2.SubscribeRequest,
+        request: _event_pb2.SubscribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.event_pb2.SubscribeResponse], collections.abc.AsyncIterator[quorate.generated.event_pb2.SubscribeResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_event_pb2.SubscribeResponse], _abc.AsyncIterator[_event_pb2.SubscribeResponse]]:
         """Streams events from a given version or position: first the retained ones, then new ones. If the
         stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         history and never slow down writers. OUT_OF_RANGE with the first retained version if events
@@ -326,126 +214,126 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         INVALID_ARGUMENT for a name that no stream can have.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListStreams(
         self,
-        request: quorate.generated.event_pb2.ListStreamsRequest,
+        request: _event_pb2.ListStreamsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.ListStreamsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.ListStreamsResponse]]:
+    ) -> _typing.Union[_event_pb2.ListStreamsResponse, _abc.Awaitable[_event_pb2.ListStreamsResponse]]:
         """Lists the streams that exist or have limits of their own."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListTopics(
         self,
-        request: quorate.generated.event_pb2.ListTopicsRequest,
+        request: _event_pb2.ListTopicsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.ListTopicsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.ListTopicsResponse]]:
+    ) -> _typing.Union[_event_pb2.ListTopicsResponse, _abc.Awaitable[_event_pb2.ListTopicsResponse]]:
         """Lists the topics that Kafka's clients have created, also those without records."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeStream(
         self,
-        request: quorate.generated.event_pb2.DescribeStreamRequest,
+        request: _event_pb2.DescribeStreamRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.DescribeStreamResponse, collections.abc.Awaitable[quorate.generated.event_pb2.DescribeStreamResponse]]:
+    ) -> _typing.Union[_event_pb2.DescribeStreamResponse, _abc.Awaitable[_event_pb2.DescribeStreamResponse]]:
         """Describes one stream, even if it was deleted. NOT_FOUND if it never existed."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetStreamLimits(
         self,
-        request: quorate.generated.event_pb2.SetStreamLimitsRequest,
+        request: _event_pb2.SetStreamLimitsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.SetStreamLimitsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.SetStreamLimitsResponse]]:
+    ) -> _typing.Union[_event_pb2.SetStreamLimitsResponse, _abc.Awaitable[_event_pb2.SetStreamLimitsResponse]]:
         """Sets the retention limits of a stream. They apply to existing and future events, and can be set
         before the first event.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetPrefixLimits(
         self,
-        request: quorate.generated.event_pb2.SetPrefixLimitsRequest,
+        request: _event_pb2.SetPrefixLimitsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.SetPrefixLimitsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.SetPrefixLimitsResponse]]:
+    ) -> _typing.Union[_event_pb2.SetPrefixLimitsResponse, _abc.Awaitable[_event_pb2.SetPrefixLimitsResponse]]:
         """Sets the rule for a prefix: the retention limits of each existing and future stream whose name
         starts with it. A stream follows one set of limits: its own if it has any, or else those of its
         longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListPrefixLimits(
         self,
-        request: quorate.generated.event_pb2.ListPrefixLimitsRequest,
+        request: _event_pb2.ListPrefixLimitsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.ListPrefixLimitsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.ListPrefixLimitsResponse]]:
+    ) -> _typing.Union[_event_pb2.ListPrefixLimitsResponse, _abc.Awaitable[_event_pb2.ListPrefixLimitsResponse]]:
         """Lists the rules for prefixes."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetTopicDefaults(
         self,
-        request: quorate.generated.event_pb2.SetTopicDefaultsRequest,
+        request: _event_pb2.SetTopicDefaultsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.SetTopicDefaultsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.SetTopicDefaultsResponse]]:
+    ) -> _typing.Union[_event_pb2.SetTopicDefaultsResponse, _abc.Awaitable[_event_pb2.SetTopicDefaultsResponse]]:
         """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetTopicDefaults(
         self,
-        request: quorate.generated.event_pb2.GetTopicDefaultsRequest,
+        request: _event_pb2.GetTopicDefaultsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.GetTopicDefaultsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.GetTopicDefaultsResponse]]:
+    ) -> _typing.Union[_event_pb2.GetTopicDefaultsResponse, _abc.Awaitable[_event_pb2.GetTopicDefaultsResponse]]:
         """Returns those settings."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TrimStream(
         self,
-        request: quorate.generated.event_pb2.TrimStreamRequest,
+        request: _event_pb2.TrimStreamRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.TrimStreamResponse, collections.abc.Awaitable[quorate.generated.event_pb2.TrimStreamResponse]]:
+    ) -> _typing.Union[_event_pb2.TrimStreamResponse, _abc.Awaitable[_event_pb2.TrimStreamResponse]]:
         """Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
         does not exist; OUT_OF_RANGE if the version or position is beyond its next event.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteStream(
         self,
-        request: quorate.generated.event_pb2.DeleteStreamRequest,
+        request: _event_pb2.DeleteStreamRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.DeleteStreamResponse, collections.abc.Awaitable[quorate.generated.event_pb2.DeleteStreamResponse]]:
+    ) -> _typing.Union[_event_pb2.DeleteStreamResponse, _abc.Awaitable[_event_pb2.DeleteStreamResponse]]:
         """Deletes all events of a stream, and its limits. A later append creates the stream again and
         continues with the next version, so that a version never refers to two events. NOT_FOUND if
         the stream does not exist; ABORTED with the actual version if the expected version does not
         match.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RedactEvent(
         self,
-        request: quorate.generated.event_pb2.RedactEventRequest,
+        request: _event_pb2.RedactEventRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.RedactEventResponse, collections.abc.Awaitable[quorate.generated.event_pb2.RedactEventResponse]]:
+    ) -> _typing.Union[_event_pb2.RedactEventResponse, _abc.Awaitable[_event_pb2.RedactEventResponse]]:
         """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
         NOT_FOUND if the stream does not retain the event.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EraseStream(
         self,
-        request: quorate.generated.event_pb2.EraseStreamRequest,
+        request: _event_pb2.EraseStreamRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.EraseStreamResponse, collections.abc.Awaitable[quorate.generated.event_pb2.EraseStreamResponse]]:
+    ) -> _typing.Union[_event_pb2.EraseStreamResponse, _abc.Awaitable[_event_pb2.EraseStreamResponse]]:
         """Starts to remove from the files of all members what a stream no longer retains: its deleted,
         trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
         and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeErasure(
         self,
-        request: quorate.generated.event_pb2.DescribeErasureRequest,
+        request: _event_pb2.DescribeErasureRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.event_pb2.DescribeErasureResponse, collections.abc.Awaitable[quorate.generated.event_pb2.DescribeErasureResponse]]:
+    ) -> _typing.Union[_event_pb2.DescribeErasureResponse, _abc.Awaitable[_event_pb2.DescribeErasureResponse]]:
         """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000 of
         its namespace.
         """
 
-def add_EventServiceServicer_to_server(servicer: EventServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_EventServiceServicer_to_server(servicer: EventServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

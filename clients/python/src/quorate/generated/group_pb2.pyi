@@ -5,31 +5,31 @@ Consumer groups share the work on events: each event is given to one consumer, a
 another one until it is acknowledged.
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import quorate.generated.event_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import event_pb2 as _event_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Strategy:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _StrategyEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Strategy.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _StrategyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Strategy.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     STRATEGY_UNSPECIFIED: _Strategy.ValueType  # 0
     """As ROUND_ROBIN."""
     STRATEGY_ROUND_ROBIN: _Strategy.ValueType  # 1
@@ -66,14 +66,14 @@ STRATEGY_SINGLE_CONSUMER: Strategy.ValueType  # 4
 """All to one consumer. Another one may take over if that one has neither received an event
 nor extended a delivery for `ack_timeout`.
 """
-global___Strategy = Strategy
+Global___Strategy: _TypeAlias = Strategy  # noqa: Y015
 
 class _Action:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ActionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Action.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Action.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ACTION_UNSPECIFIED: _Action.ValueType  # 0
     """Never used."""
     ACTION_ACKNOWLEDGE: _Action.ValueType  # 1
@@ -98,14 +98,14 @@ ACTION_PARK: Action.ValueType  # 3
 """Keep it aside, so that an operator can look at it."""
 ACTION_SKIP: Action.ValueType  # 4
 """It is not processed, and not delivered again."""
-global___Action = Action
+Global___Action: _TypeAlias = Action  # noqa: Y015
 
 class _ParkedAction:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ParkedActionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ParkedAction.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ParkedActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ParkedAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     PARKED_ACTION_UNSPECIFIED: _ParkedAction.ValueType  # 0
     """Never used."""
     PARKED_ACTION_REPLAY: _ParkedAction.ValueType  # 1
@@ -122,151 +122,164 @@ PARKED_ACTION_REPLAY: ParkedAction.ValueType  # 1
 """Deliver them again, with all attempts."""
 PARKED_ACTION_DROP: ParkedAction.ValueType  # 2
 """Forget them."""
-global___ParkedAction = ParkedAction
+Global___ParkedAction: _TypeAlias = ParkedAction  # noqa: Y015
 
-@typing.final
-class Group(google.protobuf.message.Message):
+@_typing.final
+class Group(_message.Message):
     """A consumer group; at most 8 KiB. A cluster has at most 1,000 groups, with 1 MiB in all."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STREAM_FIELD_NUMBER: builtins.int
-    FILTERS_FIELD_NUMBER: builtins.int
-    STRATEGY_FIELD_NUMBER: builtins.int
-    ACK_TIMEOUT_FIELD_NUMBER: builtins.int
-    MAX_ATTEMPTS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STREAM_FIELD_NUMBER: _builtins.int
+    FILTERS_FIELD_NUMBER: _builtins.int
+    STRATEGY_FIELD_NUMBER: _builtins.int
+    ACK_TIMEOUT_FIELD_NUMBER: _builtins.int
+    MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name; 1 to 256 bytes."""
-    stream: builtins.str
+    stream: _builtins.str
     """The stream that it consumes; empty for all streams in the global order."""
-    strategy: global___Strategy.ValueType
+    strategy: Global___Strategy.ValueType
     """How events are distributed."""
-    max_attempts: builtins.int
+    max_attempts: _builtins.int
     """After how many deliveries without success an event is parked; default 10. An event is alone
     in its response at its last attempt, unless that is also its first. If such a batch times out,
     each of its events gets a second attempt, because another one may be the cause.
     """
-    @property
-    def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.EventFilter]:
+    @_builtins.property
+    def filters(self) -> _containers.RepeatedCompositeFieldContainer[_event_pb2.EventFilter]:
         """Only events that match one of these filters; as in event.v1.ReadRequest."""
 
-    @property
-    def ack_timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ack_timeout(self) -> _duration_pb2.Duration:
         """How long a consumer may take for an event; 1 s to 24 h, default 30 s."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stream: builtins.str = ...,
-        filters: collections.abc.Iterable[quorate.generated.event_pb2.EventFilter] | None = ...,
-        strategy: global___Strategy.ValueType = ...,
-        ack_timeout: google.protobuf.duration_pb2.Duration | None = ...,
-        max_attempts: builtins.int = ...,
+        name: _builtins.str = ...,
+        stream: _builtins.str = ...,
+        filters: _abc.Iterable[_event_pb2.EventFilter] | None = ...,
+        strategy: Global___Strategy.ValueType = ...,
+        ack_timeout: _duration_pb2.Duration | None = ...,
+        max_attempts: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout", "filters", b"filters", "max_attempts", b"max_attempts", "name", b"name", "strategy", b"strategy", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout", "filters", b"filters", "max_attempts", b"max_attempts", "name", b"name", "strategy", b"strategy", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Group = Group
+Global___Group: _TypeAlias = Group  # noqa: Y015
 
-@typing.final
-class CreateRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateRequest(_message.Message):
     """Creates a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    FROM_FIELD_NUMBER: builtins.int
-    FROM_END_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    FROM_TIME_FIELD_NUMBER: builtins.int
-    from_end: builtins.bool
+    GROUP_FIELD_NUMBER: _builtins.int
+    FROM_FIELD_NUMBER: _builtins.int
+    FROM_END_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    from_end: _builtins.bool
     """Starts after the last event; `from` must be 0."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
-    @property
-    def group(self) -> global___Group:
+    @_builtins.property
+    def group(self) -> Global___Group:
         """Its name and settings."""
 
-    @property
-    def from_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
         """Starts at a time, instead of `from` or `from_end`; as in event.v1.SubscribeRequest."""
 
     def __init__(
         self,
         *,
-        group: global___Group | None = ...,
-        from_end: builtins.bool = ...,
-        request_id: builtins.str = ...,
-        from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        group: Global___Group | None = ...,
+        from_end: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["from_time", b"from_time", "group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["from", b"from", "from_end", b"from_end", "from_time", b"from_time", "group", b"group", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from", b"from", "from_end", b"from_end", "from_time", b"from_time", "group", b"group", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateRequest = CreateRequest
+Global___CreateRequest: _TypeAlias = CreateRequest  # noqa: Y015
 
-@typing.final
-class CreateResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateResponse(_message.Message):
     """The response to a CreateRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    CREATED_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    GROUP_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """False if the group existed; the start had no effect then."""
-    @property
-    def group(self) -> global___Group:
+    @_builtins.property
+    def group(self) -> Global___Group:
         """The group with its effective settings."""
 
     def __init__(
         self,
         *,
-        group: global___Group | None = ...,
-        created: builtins.bool = ...,
+        group: Global___Group | None = ...,
+        created: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "group", b"group"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateResponse = CreateResponse
+Global___CreateResponse: _TypeAlias = CreateResponse  # noqa: Y015
 
-@typing.final
-class DescribeRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeRequest(_message.Message):
     """Requests the description of a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """Its name."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        stale: builtins.bool = ...,
+        group: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeRequest = DescribeRequest
+Global___DescribeRequest: _TypeAlias = DescribeRequest  # noqa: Y015
 
-@typing.final
-class DescribeResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeResponse(_message.Message):
     """The response to a DescribeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PROGRESS_FIELD_NUMBER: builtins.int
-    CONSUMERS_FIELD_NUMBER: builtins.int
-    @property
-    def progress(self) -> global___Progress:
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def progress(self) -> Global___Progress:
         """The group and its progress."""
 
-    @property
-    def consumers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Consumer]:
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Consumer]:
         """The consumers that hold events, or received one at most an hour before the group's last
         delivery; ordered by name. A group remembers its last 1,000 consumers since its creation or its
         last seek.
@@ -275,483 +288,538 @@ class DescribeResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        progress: global___Progress | None = ...,
-        consumers: collections.abc.Iterable[global___Consumer] | None = ...,
+        progress: Global___Progress | None = ...,
+        consumers: _abc.Iterable[Global___Consumer] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["consumers", b"consumers", "progress", b"progress"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumers", b"consumers", "progress", b"progress"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeResponse = DescribeResponse
+Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
 
-@typing.final
-class Consumer(google.protobuf.message.Message):
+@_typing.final
+class Consumer(_message.Message):
     """A consumer that has received events of a group. It may have stopped since."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    IN_FLIGHT_COUNT_FIELD_NUMBER: builtins.int
-    DELIVERY_COUNT_FIELD_NUMBER: builtins.int
-    LAST_DELIVERY_TIME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_COUNT_FIELD_NUMBER: _builtins.int
+    DELIVERY_COUNT_FIELD_NUMBER: _builtins.int
+    LAST_DELIVERY_TIME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The `consumer` of its fetches."""
-    in_flight_count: builtins.int
+    in_flight_count: _builtins.int
     """How many events it holds: they are neither settled nor timed out."""
-    delivery_count: builtins.int
+    delivery_count: _builtins.int
     """How many events it has received, repeated ones included."""
-    @property
-    def last_delivery_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def last_delivery_time(self) -> _timestamp_pb2.Timestamp:
         """When it last received events."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        in_flight_count: builtins.int = ...,
-        delivery_count: builtins.int = ...,
-        last_delivery_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        name: _builtins.str = ...,
+        in_flight_count: _builtins.int = ...,
+        delivery_count: _builtins.int = ...,
+        last_delivery_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["last_delivery_time", b"last_delivery_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delivery_count", b"delivery_count", "in_flight_count", b"in_flight_count", "last_delivery_time", b"last_delivery_time", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_delivery_time", b"last_delivery_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delivery_count", b"delivery_count", "in_flight_count", b"in_flight_count", "last_delivery_time", b"last_delivery_time", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Consumer = Consumer
+Global___Consumer: _TypeAlias = Consumer  # noqa: Y015
 
-@typing.final
-class UpdateRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateRequest(_message.Message):
     """Changes at least one setting of a group. Its stream, filters and strategy cannot change."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    ACK_TIMEOUT_FIELD_NUMBER: builtins.int
-    MAX_ATTEMPTS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    ACK_TIMEOUT_FIELD_NUMBER: _builtins.int
+    MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """Its name."""
-    max_attempts: builtins.int
+    max_attempts: _builtins.int
     """As in Group; 0 keeps the current value. An open event that has had so many attempts gets one more."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
-    @property
-    def ack_timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ack_timeout(self) -> _duration_pb2.Duration:
         """As in Group; unset keeps the current value."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        ack_timeout: google.protobuf.duration_pb2.Duration | None = ...,
-        max_attempts: builtins.int = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        ack_timeout: _duration_pb2.Duration | None = ...,
+        max_attempts: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout", "group", b"group", "max_attempts", b"max_attempts", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout", "group", b"group", "max_attempts", b"max_attempts", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateRequest = UpdateRequest
+Global___UpdateRequest: _TypeAlias = UpdateRequest  # noqa: Y015
 
-@typing.final
-class UpdateResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateResponse(_message.Message):
     """The response to an UpdateRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    @property
-    def group(self) -> global___Group:
+    GROUP_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def group(self) -> Global___Group:
         """The group with its new settings."""
 
     def __init__(
         self,
         *,
-        group: global___Group | None = ...,
+        group: Global___Group | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateResponse = UpdateResponse
+Global___UpdateResponse: _TypeAlias = UpdateResponse  # noqa: Y015
 
-@typing.final
-class SeekRequest(google.protobuf.message.Message):
+@_typing.final
+class SeekRequest(_message.Message):
     """Moves a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    FROM_FIELD_NUMBER: builtins.int
-    FROM_END_FIELD_NUMBER: builtins.int
-    FROM_TIME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    FROM_FIELD_NUMBER: _builtins.int
+    FROM_END_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """Its name."""
-    from_end: builtins.bool
+    from_end: _builtins.bool
     """Continues after the last event; `from` must be 0."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
-    @property
-    def from_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
         """Continues at a time, instead of `from` or `from_end`; as in event.v1.SubscribeRequest."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        from_end: builtins.bool = ...,
-        from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        from_end: _builtins.bool = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["from_time", b"from_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["from", b"from", "from_end", b"from_end", "from_time", b"from_time", "group", b"group", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from", b"from", "from_end", b"from_end", "from_time", b"from_time", "group", b"group", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SeekRequest = SeekRequest
+Global___SeekRequest: _TypeAlias = SeekRequest  # noqa: Y015
 
-@typing.final
-class SeekResponse(google.protobuf.message.Message):
+@_typing.final
+class SeekResponse(_message.Message):
     """The response to a SeekRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PROGRESS_FIELD_NUMBER: builtins.int
-    DROPPED_PARKED_COUNT_FIELD_NUMBER: builtins.int
-    dropped_parked_count: builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    DROPPED_PARKED_COUNT_FIELD_NUMBER: _builtins.int
+    dropped_parked_count: _builtins.int
     """How many events were parked. Those from the new start on are delivered again, the others never."""
-    @property
-    def progress(self) -> global___Progress:
+    @_builtins.property
+    def progress(self) -> Global___Progress:
         """The group at its new start."""
 
     def __init__(
         self,
         *,
-        progress: global___Progress | None = ...,
-        dropped_parked_count: builtins.int = ...,
+        progress: Global___Progress | None = ...,
+        dropped_parked_count: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["dropped_parked_count", b"dropped_parked_count", "progress", b"progress"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dropped_parked_count", b"dropped_parked_count", "progress", b"progress"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SeekResponse = SeekResponse
+Global___SeekResponse: _TypeAlias = SeekResponse  # noqa: Y015
 
-@typing.final
-class DeleteRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRequest(_message.Message):
     """Deletes a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRequest = DeleteRequest
+Global___DeleteRequest: _TypeAlias = DeleteRequest  # noqa: Y015
 
-@typing.final
-class DeleteResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteResponse(_message.Message):
     """The response to a DeleteRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResponse = DeleteResponse
+Global___DeleteResponse: _TypeAlias = DeleteResponse  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Requests a list of groups."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only groups whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of groups to return; default and maximum 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class Progress(google.protobuf.message.Message):
+@_typing.final
+class Progress(_message.Message):
     """The progress of a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    THROUGH_FIELD_NUMBER: builtins.int
-    LAST_FIELD_NUMBER: builtins.int
-    OPEN_COUNT_FIELD_NUMBER: builtins.int
-    PARKED_COUNT_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    MISSED_COUNT_FIELD_NUMBER: builtins.int
-    PROVISIONAL_FIELD_NUMBER: builtins.int
-    FULL_FIELD_NUMBER: builtins.int
-    through: builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    THROUGH_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    OPEN_COUNT_FIELD_NUMBER: _builtins.int
+    PARKED_COUNT_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    MISSED_COUNT_FIELD_NUMBER: _builtins.int
+    PROVISIONAL_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
+    through: _builtins.int
     """The group has taken in all its events up to this version of its stream, or position of the global
     order.
     """
-    last: builtins.int
+    last: _builtins.int
     """The last version or position there is."""
-    open_count: builtins.int
+    open_count: _builtins.int
     """How many events the group has taken in that are neither settled nor parked."""
-    parked_count: builtins.int
+    parked_count: _builtins.int
     """How many events are parked."""
-    lag: builtins.int
+    lag: _builtins.int
     """How many events the group still has to process: the open ones, and those after `through` that
     it selects.
     """
-    missed_count: builtins.int
+    missed_count: _builtins.int
     """How many of its events were removed from their streams before they were settled, since the
     group was created. That includes parked events. A seek keeps the count as it is then.
     """
-    provisional: builtins.bool
+    provisional: _builtins.bool
     """Whether many events were just appended or removed, and are not counted yet. Until they are,
     `lag`, `open_count` and `parked_count` may be too high, and `missed_count` too low.
     """
-    full: builtins.bool
+    full: _builtins.bool
     """Whether it takes no further events in, because 10,000 are open or parked, or because
     200,000 more wait for an earlier event with their key.
     """
-    @property
-    def group(self) -> global___Group:
+    @_builtins.property
+    def group(self) -> Global___Group:
         """The group."""
 
     def __init__(
         self,
         *,
-        group: global___Group | None = ...,
-        through: builtins.int = ...,
-        last: builtins.int = ...,
-        open_count: builtins.int = ...,
-        parked_count: builtins.int = ...,
-        lag: builtins.int = ...,
-        missed_count: builtins.int = ...,
-        provisional: builtins.bool = ...,
-        full: builtins.bool = ...,
+        group: Global___Group | None = ...,
+        through: _builtins.int = ...,
+        last: _builtins.int = ...,
+        open_count: _builtins.int = ...,
+        parked_count: _builtins.int = ...,
+        lag: _builtins.int = ...,
+        missed_count: _builtins.int = ...,
+        provisional: _builtins.bool = ...,
+        full: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["full", b"full", "group", b"group", "lag", b"lag", "last", b"last", "missed_count", b"missed_count", "open_count", b"open_count", "parked_count", b"parked_count", "provisional", b"provisional", "through", b"through"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["full", b"full", "group", b"group", "lag", b"lag", "last", b"last", "missed_count", b"missed_count", "open_count", b"open_count", "parked_count", b"parked_count", "provisional", b"provisional", "through", b"through"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Progress = Progress
+Global___Progress: _TypeAlias = Progress  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """The response to a ListRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    GROUPS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Progress]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___Progress]:
         """The groups, ordered by name."""
 
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___Progress] | None = ...,
-        next_page_token: builtins.str = ...,
+        groups: _abc.Iterable[Global___Progress] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class FetchRequest(google.protobuf.message.Message):
+@_typing.final
+class FetchRequest(_message.Message):
     """Requests events for a consumer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    CONSUMER_FIELD_NUMBER: builtins.int
-    MAX_FIELD_NUMBER: builtins.int
-    WAIT_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    CONSUMER_FIELD_NUMBER: _builtins.int
+    MAX_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group."""
-    consumer: builtins.str
+    consumer: _builtins.str
     """The consumer's name; 1 to 256 bytes."""
-    max: builtins.int
+    max: _builtins.int
     """The maximum number of events; 1 to 1,000, default 100. The events have about 1 MiB at most,
     unless a single one is larger.
     """
-    @property
-    def wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def wait(self) -> _duration_pb2.Duration:
         """How long to wait for the first event; default 0."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        consumer: builtins.str = ...,
-        max: builtins.int = ...,
-        wait: google.protobuf.duration_pb2.Duration | None = ...,
+        group: _builtins.str = ...,
+        consumer: _builtins.str = ...,
+        max: _builtins.int = ...,
+        wait: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["consumer", b"consumer", "group", b"group", "max", b"max", "wait", b"wait"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "group", b"group", "max", b"max", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FetchRequest = FetchRequest
+Global___FetchRequest: _TypeAlias = FetchRequest  # noqa: Y015
 
-@typing.final
-class Delivery(google.protobuf.message.Message):
+@_typing.final
+class Delivery(_message.Message):
     """An event that was given to a consumer."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENT_FIELD_NUMBER: builtins.int
-    ATTEMPT_FIELD_NUMBER: builtins.int
-    DELIVERY_ID_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    PARK_TIME_FIELD_NUMBER: builtins.int
-    attempt: builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    ATTEMPT_FIELD_NUMBER: _builtins.int
+    DELIVERY_ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    PARK_TIME_FIELD_NUMBER: _builtins.int
+    attempt: _builtins.int
     """How often the event was delivered, this time included; counted anew after a replay."""
-    delivery_id: builtins.int
+    delivery_id: _builtins.int
     """Identifies the delivery; needed to settle the event."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why the last failed attempt failed: the `reason` of its settlement, or "not settled within the
     ack timeout". Empty if none has failed, or if the consumer gave no reason.
     """
-    @property
-    def event(self) -> quorate.generated.event_pb2.RecordedEvent:
+    @_builtins.property
+    def event(self) -> _event_pb2.RecordedEvent:
         """The event."""
 
-    @property
-    def park_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def park_time(self) -> _timestamp_pb2.Timestamp:
         """When the event was parked; only in ListParked."""
 
     def __init__(
         self,
         *,
-        event: quorate.generated.event_pb2.RecordedEvent | None = ...,
-        attempt: builtins.int = ...,
-        delivery_id: builtins.int = ...,
-        reason: builtins.str = ...,
-        park_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        event: _event_pb2.RecordedEvent | None = ...,
+        attempt: _builtins.int = ...,
+        delivery_id: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        park_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event", "park_time", b"park_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attempt", b"attempt", "delivery_id", b"delivery_id", "event", b"event", "park_time", b"park_time", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "park_time", b"park_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "delivery_id", b"delivery_id", "event", b"event", "park_time", b"park_time", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Delivery = Delivery
+Global___Delivery: _TypeAlias = Delivery  # noqa: Y015
 
-@typing.final
-class FetchResponse(google.protobuf.message.Message):
+@_typing.final
+class FetchResponse(_message.Message):
     """The response to a FetchRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELIVERIES_FIELD_NUMBER: builtins.int
-    @property
-    def deliveries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Delivery]:
+    DELIVERIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deliveries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Delivery]:
         """The events; empty if there was none in time."""
 
     def __init__(
         self,
         *,
-        deliveries: collections.abc.Iterable[global___Delivery] | None = ...,
+        deliveries: _abc.Iterable[Global___Delivery] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deliveries", b"deliveries"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deliveries", b"deliveries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FetchResponse = FetchResponse
+Global___FetchResponse: _TypeAlias = FetchResponse  # noqa: Y015
 
-@typing.final
-class Settlement(google.protobuf.message.Message):
+@_typing.final
+class Settlement(_message.Message):
     """What becomes of one event."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POSITION_FIELD_NUMBER: builtins.int
-    DELIVERY_ID_FIELD_NUMBER: builtins.int
-    ACTION_FIELD_NUMBER: builtins.int
-    DELAY_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    DELIVERY_ID_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    DELAY_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """The event's position."""
-    delivery_id: builtins.int
+    delivery_id: _builtins.int
     """The `delivery_id` of its delivery."""
-    action: global___Action.ValueType
+    action: Global___Action.ValueType
     """What becomes of it."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why the attempt failed; at most 1 KiB. With RETRY and PARK, the group keeps it until the event
     fails again or leaves the group.
     """
-    @property
-    def delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def delay(self) -> _duration_pb2.Duration:
         """How long to wait before the next delivery; only with RETRY."""
 
     def __init__(
         self,
         *,
-        position: builtins.int = ...,
-        delivery_id: builtins.int = ...,
-        action: global___Action.ValueType = ...,
-        delay: google.protobuf.duration_pb2.Duration | None = ...,
-        reason: builtins.str = ...,
+        position: _builtins.int = ...,
+        delivery_id: _builtins.int = ...,
+        action: Global___Action.ValueType = ...,
+        delay: _duration_pb2.Duration | None = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["delay", b"delay"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["action", b"action", "delay", b"delay", "delivery_id", b"delivery_id", "position", b"position", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "delay", b"delay", "delivery_id", b"delivery_id", "position", b"position", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Settlement = Settlement
+Global___Settlement: _TypeAlias = Settlement  # noqa: Y015
 
-@typing.final
-class SettleRequest(google.protobuf.message.Message):
+@_typing.final
+class SettleRequest(_message.Message):
     """Settles events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    SETTLEMENTS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    SETTLEMENTS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
-    @property
-    def settlements(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Settlement]:
+    @_builtins.property
+    def settlements(self) -> _containers.RepeatedCompositeFieldContainer[Global___Settlement]:
         """The events; 1 to 1,000."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        settlements: collections.abc.Iterable[global___Settlement] | None = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        settlements: _abc.Iterable[Global___Settlement] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "request_id", b"request_id", "settlements", b"settlements"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "request_id", b"request_id", "settlements", b"settlements"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleRequest = SettleRequest
+Global___SettleRequest: _TypeAlias = SettleRequest  # noqa: Y015
 
-@typing.final
-class SettleResponse(google.protobuf.message.Message):
+@_typing.final
+class SettleResponse(_message.Message):
     """The response to a SettleRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EXPIRED_FIELD_NUMBER: builtins.int
-    @property
-    def expired(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    EXPIRED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def expired(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The positions of events for which nothing changed: the delivery was settled before, or it timed
         out and the event was delivered again, replayed, dropped or removed since, or the group was moved.
         """
@@ -759,344 +827,391 @@ class SettleResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        expired: collections.abc.Iterable[builtins.int] | None = ...,
+        expired: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["expired", b"expired"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired", b"expired"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleResponse = SettleResponse
+Global___SettleResponse: _TypeAlias = SettleResponse  # noqa: Y015
 
-@typing.final
-class Extension(google.protobuf.message.Message):
+@_typing.final
+class Extension(_message.Message):
     """A delivery that needs more time."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POSITION_FIELD_NUMBER: builtins.int
-    DELIVERY_ID_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    DELIVERY_ID_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """The event's position."""
-    delivery_id: builtins.int
+    delivery_id: _builtins.int
     """The `delivery_id` of its delivery."""
     def __init__(
         self,
         *,
-        position: builtins.int = ...,
-        delivery_id: builtins.int = ...,
+        position: _builtins.int = ...,
+        delivery_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delivery_id", b"delivery_id", "position", b"position"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delivery_id", b"delivery_id", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Extension = Extension
+Global___Extension: _TypeAlias = Extension  # noqa: Y015
 
-@typing.final
-class ExtendRequest(google.protobuf.message.Message):
+@_typing.final
+class ExtendRequest(_message.Message):
     """Extends deliveries. This counts as no attempt."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    EXTENSIONS_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    EXTENSIONS_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group."""
-    @property
-    def extensions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Extension]:
+    @_builtins.property
+    def extensions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Extension]:
         """The deliveries; 1 to 1,000."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        extensions: collections.abc.Iterable[global___Extension] | None = ...,
+        group: _builtins.str = ...,
+        extensions: _abc.Iterable[Global___Extension] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["extensions", b"extensions", "group", b"group"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["extensions", b"extensions", "group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExtendRequest = ExtendRequest
+Global___ExtendRequest: _TypeAlias = ExtendRequest  # noqa: Y015
 
-@typing.final
-class ExtendResponse(google.protobuf.message.Message):
+@_typing.final
+class ExtendResponse(_message.Message):
     """The response to an ExtendRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EXPIRED_FIELD_NUMBER: builtins.int
-    ACK_TIMEOUT_FIELD_NUMBER: builtins.int
-    @property
-    def expired(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    EXPIRED_FIELD_NUMBER: _builtins.int
+    ACK_TIMEOUT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def expired(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The positions of events whose deliveries were not extended: as in SettleResponse, and those that
         were parked at their timeout or whose group has another single consumer now.
         """
 
-    @property
-    def ack_timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ack_timeout(self) -> _duration_pb2.Duration:
         """How long the other deliveries last, counted from when the request was sent."""
 
     def __init__(
         self,
         *,
-        expired: collections.abc.Iterable[builtins.int] | None = ...,
-        ack_timeout: google.protobuf.duration_pb2.Duration | None = ...,
+        expired: _abc.Iterable[_builtins.int] | None = ...,
+        ack_timeout: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_timeout", b"ack_timeout", "expired", b"expired"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack_timeout", b"ack_timeout", "expired", b"expired"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExtendResponse = ExtendResponse
+Global___ExtendResponse: _TypeAlias = ExtendResponse  # noqa: Y015
 
-@typing.final
-class ListParkedRequest(google.protobuf.message.Message):
+@_typing.final
+class ListParkedRequest(_message.Message):
     """Requests a list of parked events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    AFTER_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group."""
-    after: builtins.int
+    after: _builtins.int
     """Lists events after this position."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of events to return; default and maximum 1,000. A page has about 1 MiB."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        after: builtins.int = ...,
-        page_size: builtins.int = ...,
-        stale: builtins.bool = ...,
+        group: _builtins.str = ...,
+        after: _builtins.int = ...,
+        page_size: _builtins.int = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["after", b"after", "group", b"group", "page_size", b"page_size", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "group", b"group", "page_size", b"page_size", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListParkedRequest = ListParkedRequest
+Global___ListParkedRequest: _TypeAlias = ListParkedRequest  # noqa: Y015
 
-@typing.final
-class ListParkedResponse(google.protobuf.message.Message):
+@_typing.final
+class ListParkedResponse(_message.Message):
     """The response to a ListParkedRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARKED_FIELD_NUMBER: builtins.int
-    NEXT_AFTER_FIELD_NUMBER: builtins.int
-    next_after: builtins.int
+    PARKED_FIELD_NUMBER: _builtins.int
+    NEXT_AFTER_FIELD_NUMBER: _builtins.int
+    next_after: _builtins.int
     """`after` for the next page; 0 if this is the last. A page may be empty while removed events are swept."""
-    @property
-    def parked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Delivery]:
+    @_builtins.property
+    def parked(self) -> _containers.RepeatedCompositeFieldContainer[Global___Delivery]:
         """The events in the order of their positions, with their last attempts."""
 
     def __init__(
         self,
         *,
-        parked: collections.abc.Iterable[global___Delivery] | None = ...,
-        next_after: builtins.int = ...,
+        parked: _abc.Iterable[Global___Delivery] | None = ...,
+        next_after: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_after", b"next_after", "parked", b"parked"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_after", b"next_after", "parked", b"parked"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListParkedResponse = ListParkedResponse
+Global___ListParkedResponse: _TypeAlias = ListParkedResponse  # noqa: Y015
 
-@typing.final
-class SettleParkedRequest(google.protobuf.message.Message):
+@_typing.final
+class SettleParkedRequest(_message.Message):
     """Settles parked events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    POSITIONS_FIELD_NUMBER: builtins.int
-    ACTION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    POSITIONS_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group."""
-    action: global___ParkedAction.ValueType
+    action: Global___ParkedAction.ValueType
     """What becomes of them."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in event.v1.AppendRequest."""
-    @property
-    def positions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def positions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The events' positions; at most 1,000. Empty for the first 1,000 parked events."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        positions: collections.abc.Iterable[builtins.int] | None = ...,
-        action: global___ParkedAction.ValueType = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        positions: _abc.Iterable[_builtins.int] | None = ...,
+        action: Global___ParkedAction.ValueType = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["action", b"action", "group", b"group", "positions", b"positions", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "group", b"group", "positions", b"positions", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleParkedRequest = SettleParkedRequest
+Global___SettleParkedRequest: _TypeAlias = SettleParkedRequest  # noqa: Y015
 
-@typing.final
-class SettleParkedResponse(google.protobuf.message.Message):
+@_typing.final
+class SettleParkedResponse(_message.Message):
     """The response to a SettleParkedRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTLED_COUNT_FIELD_NUMBER: builtins.int
-    PARKED_COUNT_FIELD_NUMBER: builtins.int
-    settled_count: builtins.int
+    SETTLED_COUNT_FIELD_NUMBER: _builtins.int
+    PARKED_COUNT_FIELD_NUMBER: _builtins.int
+    settled_count: _builtins.int
     """How many events were parked and are settled now."""
-    parked_count: builtins.int
+    parked_count: _builtins.int
     """How many events are still parked."""
     def __init__(
         self,
         *,
-        settled_count: builtins.int = ...,
-        parked_count: builtins.int = ...,
+        settled_count: _builtins.int = ...,
+        parked_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["parked_count", b"parked_count", "settled_count", b"settled_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parked_count", b"parked_count", "settled_count", b"settled_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleParkedResponse = SettleParkedResponse
+Global___SettleParkedResponse: _TypeAlias = SettleParkedResponse  # noqa: Y015
 
-@typing.final
-class ListKafkaRequest(google.protobuf.message.Message):
+@_typing.final
+class ListKafkaRequest(_message.Message):
     """Requests a list of the groups of Kafka's clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only groups whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of groups to return; default and maximum 1,000. A page of large groups has fewer."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaRequest = ListKafkaRequest
+Global___ListKafkaRequest: _TypeAlias = ListKafkaRequest  # noqa: Y015
 
-@typing.final
-class ListKafkaResponse(google.protobuf.message.Message):
+@_typing.final
+class ListKafkaResponse(_message.Message):
     """The response to a ListKafkaRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    GROUPS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroup]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaGroup]:
         """The groups, ordered by name."""
 
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___KafkaGroup] | None = ...,
-        next_page_token: builtins.str = ...,
+        groups: _abc.Iterable[Global___KafkaGroup] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaResponse = ListKafkaResponse
+Global___ListKafkaResponse: _TypeAlias = ListKafkaResponse  # noqa: Y015
 
-@typing.final
-class KafkaGroup(google.protobuf.message.Message):
+@_typing.final
+class KafkaGroup(_message.Message):
     """A group of Kafka's clients, as of its last generation."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
-    GENERATION_FIELD_NUMBER: builtins.int
-    MEMBER_COUNT_FIELD_NUMBER: builtins.int
-    REBALANCING_FIELD_NUMBER: builtins.int
-    TOPICS_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    TRUNCATED_FIELD_NUMBER: builtins.int
-    UNCOMMITTED_COUNT_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PROTOCOL_TYPE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    MEMBER_COUNT_FIELD_NUMBER: _builtins.int
+    REBALANCING_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    UNCOMMITTED_COUNT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name, with its namespace."""
-    protocol_type: builtins.str
+    protocol_type: _builtins.str
     """The kind of its members, such as `consumer` or `connect`; empty if it never had any."""
-    generation: builtins.int
+    generation: _builtins.int
     """Its generation."""
-    member_count: builtins.int
+    member_count: _builtins.int
     """The number of its members."""
-    rebalancing: builtins.bool
+    rebalancing: _builtins.bool
     """Whether its members wait for their assignments."""
-    lag: builtins.int
+    lag: _builtins.int
     """The sum of its partitions' lags."""
-    truncated: builtins.bool
+    truncated: _builtins.bool
     """Whether it has more than 10,000 partitions. The others are omitted, also in its lag."""
-    uncommitted_count: builtins.int
+    uncommitted_count: _builtins.int
     """The number of retained offsets in its partitions without a committed offset. `lag` omits them, because
     only the consumers know whether they start at the beginning or at the end.
     """
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The topics of its partitions, ordered by name; at most the first 10."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        protocol_type: builtins.str = ...,
-        generation: builtins.int = ...,
-        member_count: builtins.int = ...,
-        rebalancing: builtins.bool = ...,
-        topics: collections.abc.Iterable[builtins.str] | None = ...,
-        lag: builtins.int = ...,
-        truncated: builtins.bool = ...,
-        uncommitted_count: builtins.int = ...,
+        name: _builtins.str = ...,
+        protocol_type: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        member_count: _builtins.int = ...,
+        rebalancing: _builtins.bool = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        lag: _builtins.int = ...,
+        truncated: _builtins.bool = ...,
+        uncommitted_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["generation", b"generation", "lag", b"lag", "member_count", b"member_count", "name", b"name", "protocol_type", b"protocol_type", "rebalancing", b"rebalancing", "topics", b"topics", "truncated", b"truncated", "uncommitted_count", b"uncommitted_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "lag", b"lag", "member_count", b"member_count", "name", b"name", "protocol_type", b"protocol_type", "rebalancing", b"rebalancing", "topics", b"topics", "truncated", b"truncated", "uncommitted_count", b"uncommitted_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaGroup = KafkaGroup
+Global___KafkaGroup: _TypeAlias = KafkaGroup  # noqa: Y015
 
-@typing.final
-class DescribeKafkaRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeKafkaRequest(_message.Message):
     """Requests the description of a group of Kafka's clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """Its name, with its namespace."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        stale: builtins.bool = ...,
+        group: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeKafkaRequest = DescribeKafkaRequest
+Global___DescribeKafkaRequest: _TypeAlias = DescribeKafkaRequest  # noqa: Y015
 
-@typing.final
-class DescribeKafkaResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeKafkaResponse(_message.Message):
     """The response to a DescribeKafkaRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    @property
-    def group(self) -> global___KafkaGroup:
+    GROUP_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def group(self) -> Global___KafkaGroup:
         """The group."""
 
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaMember]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaMember]:
         """Its members, ordered by id."""
 
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaPartition]:
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaPartition]:
         """The partitions that have a committed offset or a member, and that the caller may read; ordered by
         topic and partition.
         """
@@ -1104,86 +1219,99 @@ class DescribeKafkaResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        group: global___KafkaGroup | None = ...,
-        members: collections.abc.Iterable[global___KafkaMember] | None = ...,
-        partitions: collections.abc.Iterable[global___KafkaPartition] | None = ...,
+        group: Global___KafkaGroup | None = ...,
+        members: _abc.Iterable[Global___KafkaMember] | None = ...,
+        partitions: _abc.Iterable[Global___KafkaPartition] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "members", b"members", "partitions", b"partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "members", b"members", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeKafkaResponse = DescribeKafkaResponse
+Global___DescribeKafkaResponse: _TypeAlias = DescribeKafkaResponse  # noqa: Y015
 
-@typing.final
-class KafkaMember(google.protobuf.message.Message):
+@_typing.final
+class KafkaMember(_message.Message):
     """A member of a group of Kafka's clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_ID_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    CLIENT_ID_FIELD_NUMBER: builtins.int
-    CLIENT_HOST_FIELD_NUMBER: builtins.int
-    member_id: builtins.str
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_HOST_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.str
     """The id that the coordinator gave it."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """Its `group.instance.id`; empty unless it is a static member."""
-    client_id: builtins.str
+    client_id: _builtins.str
     """Its `client.id`."""
-    client_host: builtins.str
+    client_host: _builtins.str
     """The address of its client."""
     def __init__(
         self,
         *,
-        member_id: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        client_id: builtins.str = ...,
-        client_host: builtins.str = ...,
+        member_id: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+        client_host: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaMember = KafkaMember
+Global___KafkaMember: _TypeAlias = KafkaMember  # noqa: Y015
 
-@typing.final
-class KafkaPartition(google.protobuf.message.Message):
+@_typing.final
+class KafkaPartition(_message.Message):
     """The progress of a group of Kafka's clients in a partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    COMMITTED_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    MEMBER_INDEX_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    COMMITTED_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    MEMBER_INDEX_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """The topic, with its namespace."""
-    partition: builtins.int
+    partition: _builtins.int
     """The partition."""
-    committed_offset: builtins.int
+    committed_offset: _builtins.int
     """The next offset that the group reads; unset if it has committed none."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The offset of the next record."""
-    lag: builtins.int
+    lag: _builtins.int
     """The number of offsets from the committed one, or the first retained one if that is later, to the
     end. 0 without a committed offset.
     """
-    member_index: builtins.int
+    member_index: _builtins.int
     """The position in `members` of the member to which it is assigned; unset if there is none."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        committed_offset: builtins.int | None = ...,
-        end_offset: builtins.int = ...,
-        lag: builtins.int = ...,
-        member_index: builtins.int | None = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        committed_offset: _builtins.int | None = ...,
+        end_offset: _builtins.int = ...,
+        lag: _builtins.int = ...,
+        member_index: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "member_index", b"member_index"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "end_offset", b"end_offset", "lag", b"lag", "member_index", b"member_index", "partition", b"partition", "topic", b"topic"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_committed_offset", b"_committed_offset"]) -> typing.Literal["committed_offset"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_member_index", b"_member_index"]) -> typing.Literal["member_index"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "member_index", b"member_index"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "end_offset", b"end_offset", "lag", b"lag", "member_index", b"member_index", "partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__committed_offset: _TypeAlias = _typing.Literal["committed_offset"]  # noqa: Y015
+    _WhichOneofArgType__committed_offset: _TypeAlias = _typing.Literal["_committed_offset", b"_committed_offset"]  # noqa: Y015
+    _WhichOneofReturnType__member_index: _TypeAlias = _typing.Literal["member_index"]  # noqa: Y015
+    _WhichOneofArgType__member_index: _TypeAlias = _typing.Literal["_member_index", b"_member_index"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__committed_offset) -> _WhichOneofReturnType__committed_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__member_index) -> _WhichOneofReturnType__member_index | None: ...
 
-global___KafkaPartition = KafkaPartition
+Global___KafkaPartition: _TypeAlias = KafkaPartition  # noqa: Y015

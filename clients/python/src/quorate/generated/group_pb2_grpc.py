@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import group_pb2 as quorate_dot_group_dot_v1_dot_group__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/group/v1/group_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/group/v1/group_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class GroupServiceStub(object):
+class GroupServiceStub:
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
     failovers and restarts, and consumers can call any node.
 
@@ -105,7 +105,7 @@ class GroupServiceStub(object):
                 _registered_method=True)
 
 
-class GroupServiceServicer(object):
+class GroupServiceServicer:
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
     failovers and restarts, and consumers can call any node.
 
@@ -291,7 +291,7 @@ def add_GroupServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class GroupService(object):
+class GroupService:
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
     failovers and restarts, and consumers can call any node.
 

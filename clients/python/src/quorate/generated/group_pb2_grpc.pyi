@@ -5,19 +5,28 @@ Consumer groups share the work on events: each event is given to one consumer, a
 another one until it is acknowledged.
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.group_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import group_pb2 as _group_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class GroupServiceStub:
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
@@ -26,221 +35,124 @@ class GroupServiceStub:
     A consumer calls Fetch, processes the events, and calls Settle. Events are delivered at least once.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Create: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.CreateRequest,
-        quorate.generated.group_pb2.CreateResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> GroupServiceAsyncStub: ...
+    Create: _grpc.UnaryUnaryMultiCallable[_group_pb2.CreateRequest, _group_pb2.CreateResponse]
     """Creates a group. If it exists with the same settings, nothing changes, not even its position,
     and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
     ALREADY_EXISTS if it has other settings, which the error names;
     OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
     `from_time` is in the future.
     """
-
-    Describe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DescribeRequest,
-        quorate.generated.group_pb2.DescribeResponse,
-    ]
+    Describe: _grpc.UnaryUnaryMultiCallable[_group_pb2.DescribeRequest, _group_pb2.DescribeResponse]
     """Describes a group: its settings and its progress. NOT_FOUND if it does not exist."""
-
-    Update: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.UpdateRequest,
-        quorate.generated.group_pb2.UpdateResponse,
-    ]
+    Update: _grpc.UnaryUnaryMultiCallable[_group_pb2.UpdateRequest, _group_pb2.UpdateResponse]
     """Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
     flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
     """
-
-    Seek: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SeekRequest,
-        quorate.generated.group_pb2.SeekResponse,
-    ]
+    Seek: _grpc.UnaryUnaryMultiCallable[_group_pb2.SeekRequest, _group_pb2.SeekResponse]
     """Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
     every event from the new start on, with all attempts. Deliveries in flight can no longer be
     settled or extended. NOT_FOUND if the group does not exist; OUT_OF_RANGE as in Create.
     """
-
-    Delete: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DeleteRequest,
-        quorate.generated.group_pb2.DeleteResponse,
-    ]
+    Delete: _grpc.UnaryUnaryMultiCallable[_group_pb2.DeleteRequest, _group_pb2.DeleteResponse]
     """Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
     if it does not exist.
     """
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListRequest,
-        quorate.generated.group_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_group_pb2.ListRequest, _group_pb2.ListResponse]
     """Lists the groups with their progress."""
-
-    ListKafka: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListKafkaRequest,
-        quorate.generated.group_pb2.ListKafkaResponse,
-    ]
+    ListKafka: _grpc.UnaryUnaryMultiCallable[_group_pb2.ListKafkaRequest, _group_pb2.ListKafkaResponse]
     """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
     groups' names, and the same grants apply to them.
     """
-
-    DescribeKafka: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DescribeKafkaRequest,
-        quorate.generated.group_pb2.DescribeKafkaResponse,
-    ]
+    DescribeKafka: _grpc.UnaryUnaryMultiCallable[_group_pb2.DescribeKafkaRequest, _group_pb2.DescribeKafkaResponse]
     """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
-
-    Fetch: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.FetchRequest,
-        quorate.generated.group_pb2.FetchResponse,
-    ]
+    Fetch: _grpc.UnaryUnaryMultiCallable[_group_pb2.FetchRequest, _group_pb2.FetchResponse]
     """Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
     an event within the group's `ack_timeout`, it is given out again, and from then on
     alone in its response. NOT_FOUND if the group does not exist.
     """
-
-    Settle: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SettleRequest,
-        quorate.generated.group_pb2.SettleResponse,
-    ]
+    Settle: _grpc.UnaryUnaryMultiCallable[_group_pb2.SettleRequest, _group_pb2.SettleResponse]
     """Settles events that a consumer has fetched. A settlement also counts after the timeout, until
     the event is delivered again, replayed or dropped, or the group is moved.
     """
-
-    Extend: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ExtendRequest,
-        quorate.generated.group_pb2.ExtendResponse,
-    ]
+    Extend: _grpc.UnaryUnaryMultiCallable[_group_pb2.ExtendRequest, _group_pb2.ExtendResponse]
     """Starts the `ack_timeout` of deliveries again, for a consumer that is still working on them."""
-
-    ListParked: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListParkedRequest,
-        quorate.generated.group_pb2.ListParkedResponse,
-    ]
+    ListParked: _grpc.UnaryUnaryMultiCallable[_group_pb2.ListParkedRequest, _group_pb2.ListParkedResponse]
     """Lists parked events."""
-
-    SettleParked: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SettleParkedRequest,
-        quorate.generated.group_pb2.SettleParkedResponse,
-    ]
+    SettleParked: _grpc.UnaryUnaryMultiCallable[_group_pb2.SettleParkedRequest, _group_pb2.SettleParkedResponse]
     """Delivers parked events again, or drops them."""
 
-class GroupServiceAsyncStub:
+@_typing.type_check_only
+class GroupServiceAsyncStub(GroupServiceStub):
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
     failovers and restarts, and consumers can call any node.
 
     A consumer calls Fetch, processes the events, and calls Settle. Events are delivered at least once.
     """
 
-    Create: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.CreateRequest,
-        quorate.generated.group_pb2.CreateResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Create: _aio.UnaryUnaryMultiCallable[_group_pb2.CreateRequest, _group_pb2.CreateResponse]  # type: ignore[assignment]
     """Creates a group. If it exists with the same settings, nothing changes, not even its position,
     and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
     ALREADY_EXISTS if it has other settings, which the error names;
     OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
     `from_time` is in the future.
     """
-
-    Describe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DescribeRequest,
-        quorate.generated.group_pb2.DescribeResponse,
-    ]
+    Describe: _aio.UnaryUnaryMultiCallable[_group_pb2.DescribeRequest, _group_pb2.DescribeResponse]  # type: ignore[assignment]
     """Describes a group: its settings and its progress. NOT_FOUND if it does not exist."""
-
-    Update: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.UpdateRequest,
-        quorate.generated.group_pb2.UpdateResponse,
-    ]
+    Update: _aio.UnaryUnaryMultiCallable[_group_pb2.UpdateRequest, _group_pb2.UpdateResponse]  # type: ignore[assignment]
     """Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
     flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
     """
-
-    Seek: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SeekRequest,
-        quorate.generated.group_pb2.SeekResponse,
-    ]
+    Seek: _aio.UnaryUnaryMultiCallable[_group_pb2.SeekRequest, _group_pb2.SeekResponse]  # type: ignore[assignment]
     """Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
     every event from the new start on, with all attempts. Deliveries in flight can no longer be
     settled or extended. NOT_FOUND if the group does not exist; OUT_OF_RANGE as in Create.
     """
-
-    Delete: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DeleteRequest,
-        quorate.generated.group_pb2.DeleteResponse,
-    ]
+    Delete: _aio.UnaryUnaryMultiCallable[_group_pb2.DeleteRequest, _group_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
     if it does not exist.
     """
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListRequest,
-        quorate.generated.group_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_group_pb2.ListRequest, _group_pb2.ListResponse]  # type: ignore[assignment]
     """Lists the groups with their progress."""
-
-    ListKafka: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListKafkaRequest,
-        quorate.generated.group_pb2.ListKafkaResponse,
-    ]
+    ListKafka: _aio.UnaryUnaryMultiCallable[_group_pb2.ListKafkaRequest, _group_pb2.ListKafkaResponse]  # type: ignore[assignment]
     """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
     groups' names, and the same grants apply to them.
     """
-
-    DescribeKafka: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.DescribeKafkaRequest,
-        quorate.generated.group_pb2.DescribeKafkaResponse,
-    ]
+    DescribeKafka: _aio.UnaryUnaryMultiCallable[_group_pb2.DescribeKafkaRequest, _group_pb2.DescribeKafkaResponse]  # type: ignore[assignment]
     """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
-
-    Fetch: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.FetchRequest,
-        quorate.generated.group_pb2.FetchResponse,
-    ]
+    Fetch: _aio.UnaryUnaryMultiCallable[_group_pb2.FetchRequest, _group_pb2.FetchResponse]  # type: ignore[assignment]
     """Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
     an event within the group's `ack_timeout`, it is given out again, and from then on
     alone in its response. NOT_FOUND if the group does not exist.
     """
-
-    Settle: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SettleRequest,
-        quorate.generated.group_pb2.SettleResponse,
-    ]
+    Settle: _aio.UnaryUnaryMultiCallable[_group_pb2.SettleRequest, _group_pb2.SettleResponse]  # type: ignore[assignment]
     """Settles events that a consumer has fetched. A settlement also counts after the timeout, until
     the event is delivered again, replayed or dropped, or the group is moved.
     """
-
-    Extend: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ExtendRequest,
-        quorate.generated.group_pb2.ExtendResponse,
-    ]
+    Extend: _aio.UnaryUnaryMultiCallable[_group_pb2.ExtendRequest, _group_pb2.ExtendResponse]  # type: ignore[assignment]
     """Starts the `ack_timeout` of deliveries again, for a consumer that is still working on them."""
-
-    ListParked: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.ListParkedRequest,
-        quorate.generated.group_pb2.ListParkedResponse,
-    ]
+    ListParked: _aio.UnaryUnaryMultiCallable[_group_pb2.ListParkedRequest, _group_pb2.ListParkedResponse]  # type: ignore[assignment]
     """Lists parked events."""
-
-    SettleParked: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.group_pb2.SettleParkedRequest,
-        quorate.generated.group_pb2.SettleParkedResponse,
-    ]
+    SettleParked: _aio.UnaryUnaryMultiCallable[_group_pb2.SettleParkedRequest, _group_pb2.SettleParkedResponse]  # type: ignore[assignment]
     """Delivers parked events again, or drops them."""
 
-class GroupServiceServicer(metaclass=abc.ABCMeta):
+class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
     """Distributes events among the consumers of a group. The state of a group is replicated: it survives
     failovers and restarts, and consumers can call any node.
 
     A consumer calls Fetch, processes the events, and calls Settle. Events are delivered at least once.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Create(
         self,
-        request: quorate.generated.group_pb2.CreateRequest,
+        request: _group_pb2.CreateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.CreateResponse, collections.abc.Awaitable[quorate.generated.group_pb2.CreateResponse]]:
+    ) -> _typing.Union[_group_pb2.CreateResponse, _abc.Awaitable[_group_pb2.CreateResponse]]:
         """Creates a group. If it exists with the same settings, nothing changes, not even its position,
         and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
         ALREADY_EXISTS if it has other settings, which the error names;
@@ -248,114 +160,114 @@ class GroupServiceServicer(metaclass=abc.ABCMeta):
         `from_time` is in the future.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Describe(
         self,
-        request: quorate.generated.group_pb2.DescribeRequest,
+        request: _group_pb2.DescribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.DescribeResponse, collections.abc.Awaitable[quorate.generated.group_pb2.DescribeResponse]]:
+    ) -> _typing.Union[_group_pb2.DescribeResponse, _abc.Awaitable[_group_pb2.DescribeResponse]]:
         """Describes a group: its settings and its progress. NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Update(
         self,
-        request: quorate.generated.group_pb2.UpdateRequest,
+        request: _group_pb2.UpdateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.UpdateResponse, collections.abc.Awaitable[quorate.generated.group_pb2.UpdateResponse]]:
+    ) -> _typing.Union[_group_pb2.UpdateResponse, _abc.Awaitable[_group_pb2.UpdateResponse]]:
         """Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
         flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Seek(
         self,
-        request: quorate.generated.group_pb2.SeekRequest,
+        request: _group_pb2.SeekRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.SeekResponse, collections.abc.Awaitable[quorate.generated.group_pb2.SeekResponse]]:
+    ) -> _typing.Union[_group_pb2.SeekResponse, _abc.Awaitable[_group_pb2.SeekResponse]]:
         """Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
         every event from the new start on, with all attempts. Deliveries in flight can no longer be
         settled or extended. NOT_FOUND if the group does not exist; OUT_OF_RANGE as in Create.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Delete(
         self,
-        request: quorate.generated.group_pb2.DeleteRequest,
+        request: _group_pb2.DeleteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.DeleteResponse, collections.abc.Awaitable[quorate.generated.group_pb2.DeleteResponse]]:
+    ) -> _typing.Union[_group_pb2.DeleteResponse, _abc.Awaitable[_group_pb2.DeleteResponse]]:
         """Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
         if it does not exist.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.group_pb2.ListRequest,
+        request: _group_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ListResponse]]:
+    ) -> _typing.Union[_group_pb2.ListResponse, _abc.Awaitable[_group_pb2.ListResponse]]:
         """Lists the groups with their progress."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListKafka(
         self,
-        request: quorate.generated.group_pb2.ListKafkaRequest,
+        request: _group_pb2.ListKafkaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.ListKafkaResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ListKafkaResponse]]:
+    ) -> _typing.Union[_group_pb2.ListKafkaResponse, _abc.Awaitable[_group_pb2.ListKafkaResponse]]:
         """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
         groups' names, and the same grants apply to them.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeKafka(
         self,
-        request: quorate.generated.group_pb2.DescribeKafkaRequest,
+        request: _group_pb2.DescribeKafkaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.DescribeKafkaResponse, collections.abc.Awaitable[quorate.generated.group_pb2.DescribeKafkaResponse]]:
+    ) -> _typing.Union[_group_pb2.DescribeKafkaResponse, _abc.Awaitable[_group_pb2.DescribeKafkaResponse]]:
         """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Fetch(
         self,
-        request: quorate.generated.group_pb2.FetchRequest,
+        request: _group_pb2.FetchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.FetchResponse, collections.abc.Awaitable[quorate.generated.group_pb2.FetchResponse]]:
+    ) -> _typing.Union[_group_pb2.FetchResponse, _abc.Awaitable[_group_pb2.FetchResponse]]:
         """Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
         an event within the group's `ack_timeout`, it is given out again, and from then on
         alone in its response. NOT_FOUND if the group does not exist.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Settle(
         self,
-        request: quorate.generated.group_pb2.SettleRequest,
+        request: _group_pb2.SettleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.SettleResponse, collections.abc.Awaitable[quorate.generated.group_pb2.SettleResponse]]:
+    ) -> _typing.Union[_group_pb2.SettleResponse, _abc.Awaitable[_group_pb2.SettleResponse]]:
         """Settles events that a consumer has fetched. A settlement also counts after the timeout, until
         the event is delivered again, replayed or dropped, or the group is moved.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Extend(
         self,
-        request: quorate.generated.group_pb2.ExtendRequest,
+        request: _group_pb2.ExtendRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.ExtendResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ExtendResponse]]:
+    ) -> _typing.Union[_group_pb2.ExtendResponse, _abc.Awaitable[_group_pb2.ExtendResponse]]:
         """Starts the `ack_timeout` of deliveries again, for a consumer that is still working on them."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListParked(
         self,
-        request: quorate.generated.group_pb2.ListParkedRequest,
+        request: _group_pb2.ListParkedRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.ListParkedResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ListParkedResponse]]:
+    ) -> _typing.Union[_group_pb2.ListParkedResponse, _abc.Awaitable[_group_pb2.ListParkedResponse]]:
         """Lists parked events."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SettleParked(
         self,
-        request: quorate.generated.group_pb2.SettleParkedRequest,
+        request: _group_pb2.SettleParkedRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.group_pb2.SettleParkedResponse, collections.abc.Awaitable[quorate.generated.group_pb2.SettleParkedResponse]]:
+    ) -> _typing.Union[_group_pb2.SettleParkedResponse, _abc.Awaitable[_group_pb2.SettleParkedResponse]]:
         """Delivers parked events again, or drops them."""
 
-def add_GroupServiceServicer_to_server(servicer: GroupServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_GroupServiceServicer_to_server(servicer: GroupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

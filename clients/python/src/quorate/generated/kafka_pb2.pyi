@@ -5,742 +5,845 @@ What the log records for Kafka's protocol: topics, batches of producers, groups 
 Clients reach it through that protocol, so there is no service. All names include the namespace.
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.message
-import quorate.generated.event_pb2
-import typing
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from quorate.generated import event_pb2 as _event_pb2
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class Topic(google.protobuf.message.Message):
+DESCRIPTOR: _descriptor.FileDescriptor
+
+@_typing.final
+class Topic(_message.Message):
     """A topic. Its partition P is the stream `NAME:P`, but partition 0 is `NAME` if the topic began with
     only that one. A stream with a legal name is a topic of one partition even if none was created.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class ConfigsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class ConfigsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NAME_FIELD_NUMBER: builtins.int
-    BASES_FIELD_NUMBER: builtins.int
-    CONFIGS_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    GROWN_FIELD_NUMBER: builtins.int
-    CREATED_AFTER_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    BASES_FIELD_NUMBER: _builtins.int
+    CONFIGS_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GROWN_FIELD_NUMBER: _builtins.int
+    CREATED_AFTER_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name: an optional `NAMESPACE/`, then 1 to 249 of `A-Za-z0-9._-`."""
-    id: builtins.bytes
+    id: _builtins.bytes
     """Its id, 16 bytes."""
-    grown: builtins.bool
+    grown: _builtins.bool
     """Whether it began with one partition and has several now, so that partition 0 is the stream `NAME`."""
-    @property
-    def bases(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def bases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """For each partition, the last version that its stream had before the topic. The offset of an event
         is its version minus this number minus 1.
         """
 
-    @property
-    def configs(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The settings that were given for it. The limits of its streams override those that they express."""
 
-    @property
-    def created_after(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def created_after(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """For each partition, the last position of the log when it was created. A missing one is 0."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        bases: collections.abc.Iterable[builtins.int] | None = ...,
-        configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        id: builtins.bytes = ...,
-        grown: builtins.bool = ...,
-        created_after: collections.abc.Iterable[builtins.int] | None = ...,
+        name: _builtins.str = ...,
+        bases: _abc.Iterable[_builtins.int] | None = ...,
+        configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        id: _builtins.bytes = ...,
+        grown: _builtins.bool = ...,
+        created_after: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bases", b"bases", "configs", b"configs", "created_after", b"created_after", "grown", b"grown", "id", b"id", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "configs", b"configs", "created_after", b"created_after", "grown", b"grown", "id", b"id", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Topic = Topic
+Global___Topic: _TypeAlias = Topic  # noqa: Y015
 
-@typing.final
-class CreatePartitionsRequest(google.protobuf.message.Message):
+@_typing.final
+class CreatePartitionsRequest(_message.Message):
     """Adds partitions to a topic. They get the limits of its first partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    partitions: builtins.int
+    partitions: _builtins.int
     """The number of partitions that it is to have; more than now, and at most 1,024."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        partitions: builtins.int = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "partitions", b"partitions", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreatePartitionsRequest = CreatePartitionsRequest
+Global___CreatePartitionsRequest: _TypeAlias = CreatePartitionsRequest  # noqa: Y015
 
-@typing.final
-class CreateTopicRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateTopicRequest(_message.Message):
     """Creates a topic."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class ConfigsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class ConfigsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NAME_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    CONFIGS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    AS_WRITER_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    CONFIGS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    AS_WRITER_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    partitions: builtins.int
+    partitions: _builtins.int
     """The number of partitions; 1 to 1,024."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    as_writer: builtins.bool
+    as_writer: _builtins.bool
     """If set, `limits` need only the right to write. They are then refused if they would replace limits of
     a stream, or keep more than the rule for its prefix.
     """
-    @property
-    def limits(self) -> quorate.generated.event_pb2.StreamLimits:
+    @_builtins.property
+    def limits(self) -> _event_pb2.StreamLimits:
         """The limits of each partition; unset leaves them as they are."""
 
-    @property
-    def configs(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """As in Topic."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        partitions: builtins.int = ...,
-        limits: quorate.generated.event_pb2.StreamLimits | None = ...,
-        configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        request_id: builtins.str = ...,
-        as_writer: builtins.bool = ...,
+        name: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        limits: _event_pb2.StreamLimits | None = ...,
+        configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
+        as_writer: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["as_writer", b"as_writer", "configs", b"configs", "limits", b"limits", "name", b"name", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_writer", b"as_writer", "configs", b"configs", "limits", b"limits", "name", b"name", "partitions", b"partitions", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTopicRequest = CreateTopicRequest
+Global___CreateTopicRequest: _TypeAlias = CreateTopicRequest  # noqa: Y015
 
-@typing.final
-class AlterTopicRequest(google.protobuf.message.Message):
+@_typing.final
+class AlterTopicRequest(_message.Message):
     """Changes the settings of a topic."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class ConfigsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class ConfigsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NAME_FIELD_NUMBER: builtins.int
-    LIMITS_FIELD_NUMBER: builtins.int
-    CONFIGS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    CONFIGS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    @property
-    def limits(self) -> quorate.generated.event_pb2.StreamLimits:
+    @_builtins.property
+    def limits(self) -> _event_pb2.StreamLimits:
         """The limits to set or remove in each partition, as in SetStreamLimits."""
 
-    @property
-    def configs(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Other settings to set; an empty value removes one."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        limits: quorate.generated.event_pb2.StreamLimits | None = ...,
-        configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        limits: _event_pb2.StreamLimits | None = ...,
+        configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["configs", b"configs", "limits", b"limits", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "limits", b"limits", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AlterTopicRequest = AlterTopicRequest
+Global___AlterTopicRequest: _TypeAlias = AlterTopicRequest  # noqa: Y015
 
-@typing.final
-class DeleteTopicRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteTopicRequest(_message.Message):
     """Deletes a topic with its streams and committed offsets."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    id: builtins.bytes
+    id: _builtins.bytes
     """If not empty, the 16 bytes of the id that the topic must have."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
-        id: builtins.bytes = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        id: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteTopicRequest = DeleteTopicRequest
+Global___DeleteTopicRequest: _TypeAlias = DeleteTopicRequest  # noqa: Y015
 
-@typing.final
-class InitProducerRequest(google.protobuf.message.Message):
+@_typing.final
+class InitProducerRequest(_message.Message):
     """Requests a producer id that was never used."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InitProducerRequest = InitProducerRequest
+Global___InitProducerRequest: _TypeAlias = InitProducerRequest  # noqa: Y015
 
-@typing.final
-class InitProducerResponse(google.protobuf.message.Message):
+@_typing.final
+class InitProducerResponse(_message.Message):
     """The response to an InitProducerRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRODUCER_ID_FIELD_NUMBER: builtins.int
-    producer_id: builtins.int
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
     """The id; below 2^63."""
     def __init__(
         self,
         *,
-        producer_id: builtins.int = ...,
+        producer_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["producer_id", b"producer_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["producer_id", b"producer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InitProducerResponse = InitProducerResponse
+Global___InitProducerResponse: _TypeAlias = InitProducerResponse  # noqa: Y015
 
-@typing.final
-class ProducerSequence(google.protobuf.message.Message):
+@_typing.final
+class ProducerSequence(_message.Message):
     """The place of a batch among those of an idempotent producer in one partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRODUCER_ID_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    FIRST_SEQUENCE_FIELD_NUMBER: builtins.int
-    producer_id: builtins.int
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FIRST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
     """The producer's id."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """Its epoch."""
-    first_sequence: builtins.int
+    first_sequence: _builtins.int
     """The sequence number of the first record; it wraps to 0 after 2^31 - 1."""
     def __init__(
         self,
         *,
-        producer_id: builtins.int = ...,
-        epoch: builtins.int = ...,
-        first_sequence: builtins.int = ...,
+        producer_id: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        first_sequence: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "first_sequence", b"first_sequence", "producer_id", b"producer_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "first_sequence", b"first_sequence", "producer_id", b"producer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ProducerSequence = ProducerSequence
+Global___ProducerSequence: _TypeAlias = ProducerSequence  # noqa: Y015
 
-@typing.final
-class ProduceRequest(google.protobuf.message.Message):
+@_typing.final
+class ProduceRequest(_message.Message):
     """Appends one batch to one partition, atomically."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    SEQUENCE_FIELD_NUMBER: builtins.int
-    CODEC_FIELD_NUMBER: builtins.int
-    SENT_BYTES_FIELD_NUMBER: builtins.int
-    CLOCK_JUMP_MS_FIELD_NUMBER: builtins.int
-    FOLLOWS_PENDING_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    CODEC_FIELD_NUMBER: _builtins.int
+    SENT_BYTES_FIELD_NUMBER: _builtins.int
+    CLOCK_JUMP_MS_FIELD_NUMBER: _builtins.int
+    FOLLOWS_PENDING_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """The topic's name."""
-    partition: builtins.int
+    partition: _builtins.int
     """The partition, from 0."""
-    codec: builtins.int
+    codec: _builtins.int
     """Kafka's number for the codec that the producer compressed the batch with: 1 to 4, or 0 for none."""
-    sent_bytes: builtins.int
+    sent_bytes: _builtins.int
     """The size of the batch as the producer sent it, in bytes. With 0, the topic's limits of size and
     timestamps are not checked.
     """
-    clock_jump_ms: builtins.int
+    clock_jump_ms: _builtins.int
     """How far the nodes' clocks have jumped ahead of log time, in milliseconds. Timestamps may be further ahead by
     as much, because the producer's clock has probably jumped too.
     """
-    follows_pending: builtins.bool
+    follows_pending: _builtins.bool
     """Whether an earlier batch of the producer in this partition is in flight on the same connection, or has failed.
     A gap before this batch may then be that one, and not what a restore has lost.
     """
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.Event]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[_event_pb2.Event]:
         """The records, without ids and streams; an empty type stands for `Record`."""
 
-    @property
-    def sequence(self) -> global___ProducerSequence:
+    @_builtins.property
+    def sequence(self) -> Global___ProducerSequence:
         """Unset if the producer is not idempotent."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        events: collections.abc.Iterable[quorate.generated.event_pb2.Event] | None = ...,
-        sequence: global___ProducerSequence | None = ...,
-        codec: builtins.int = ...,
-        sent_bytes: builtins.int = ...,
-        clock_jump_ms: builtins.int = ...,
-        follows_pending: builtins.bool = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        events: _abc.Iterable[_event_pb2.Event] | None = ...,
+        sequence: Global___ProducerSequence | None = ...,
+        codec: _builtins.int = ...,
+        sent_bytes: _builtins.int = ...,
+        clock_jump_ms: _builtins.int = ...,
+        follows_pending: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["sequence", b"sequence"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["clock_jump_ms", b"clock_jump_ms", "codec", b"codec", "events", b"events", "follows_pending", b"follows_pending", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_jump_ms", b"clock_jump_ms", "codec", b"codec", "events", b"events", "follows_pending", b"follows_pending", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ProduceRequest = ProduceRequest
+Global___ProduceRequest: _TypeAlias = ProduceRequest  # noqa: Y015
 
-@typing.final
-class ProduceResponse(google.protobuf.message.Message):
+@_typing.final
+class ProduceResponse(_message.Message):
     """The response to a ProduceRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BASE_OFFSET_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    DUPLICATE_FIELD_NUMBER: builtins.int
-    APPEND_TIME_MS_FIELD_NUMBER: builtins.int
-    base_offset: builtins.int
+    BASE_OFFSET_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    DUPLICATE_FIELD_NUMBER: _builtins.int
+    APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
+    base_offset: _builtins.int
     """The offset of the first record."""
-    start_offset: builtins.int
+    start_offset: _builtins.int
     """The first retained offset."""
-    duplicate: builtins.bool
+    duplicate: _builtins.bool
     """Whether the batch had already been appended."""
-    append_time_ms: builtins.int
+    append_time_ms: _builtins.int
     """The timestamp of all records in milliseconds since 1970, if the topic has `LogAppendTime`."""
     def __init__(
         self,
         *,
-        base_offset: builtins.int = ...,
-        start_offset: builtins.int = ...,
-        duplicate: builtins.bool = ...,
-        append_time_ms: builtins.int | None = ...,
+        base_offset: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        duplicate: _builtins.bool = ...,
+        append_time_ms: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "duplicate", b"duplicate", "start_offset", b"start_offset"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_append_time_ms", b"_append_time_ms"]) -> typing.Literal["append_time_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "duplicate", b"duplicate", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__append_time_ms: _TypeAlias = _typing.Literal["append_time_ms"]  # noqa: Y015
+    _WhichOneofArgType__append_time_ms: _TypeAlias = _typing.Literal["_append_time_ms", b"_append_time_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__append_time_ms) -> _WhichOneofReturnType__append_time_ms | None: ...
 
-global___ProduceResponse = ProduceResponse
+Global___ProduceResponse: _TypeAlias = ProduceResponse  # noqa: Y015
 
-@typing.final
-class DeleteRecordsRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRecordsRequest(_message.Message):
     """Deletes the records of a partition before an offset."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    BEFORE_OFFSET_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    BEFORE_OFFSET_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """The topic's name."""
-    partition: builtins.int
+    partition: _builtins.int
     """The partition."""
-    before_offset: builtins.int
+    before_offset: _builtins.int
     """The first offset to keep; unset deletes all records."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        before_offset: builtins.int | None = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        before_offset: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_before_offset", b"_before_offset", "before_offset", b"before_offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_before_offset", b"_before_offset", "before_offset", b"before_offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_before_offset", b"_before_offset"]) -> typing.Literal["before_offset"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_before_offset", b"_before_offset", "before_offset", b"before_offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_before_offset", b"_before_offset", "before_offset", b"before_offset", "partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__before_offset: _TypeAlias = _typing.Literal["before_offset"]  # noqa: Y015
+    _WhichOneofArgType__before_offset: _TypeAlias = _typing.Literal["_before_offset", b"_before_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__before_offset) -> _WhichOneofReturnType__before_offset | None: ...
 
-global___DeleteRecordsRequest = DeleteRecordsRequest
+Global___DeleteRecordsRequest: _TypeAlias = DeleteRecordsRequest  # noqa: Y015
 
-@typing.final
-class DeleteRecordsResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteRecordsResponse(_message.Message):
     """The response to a DeleteRecordsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    start_offset: builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    start_offset: _builtins.int
     """The first retained offset."""
     def __init__(
         self,
         *,
-        start_offset: builtins.int = ...,
+        start_offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["start_offset", b"start_offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRecordsResponse = DeleteRecordsResponse
+Global___DeleteRecordsResponse: _TypeAlias = DeleteRecordsResponse  # noqa: Y015
 
-@typing.final
-class Group(google.protobuf.message.Message):
+@_typing.final
+class Group(_message.Message):
     """A generation of a group, so that a new coordinator continues without a rebalance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    GENERATION_FIELD_NUMBER: builtins.int
-    PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
-    PROTOCOL_FIELD_NUMBER: builtins.int
-    LEADER_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    ASSIGNED_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    PROTOCOL_TYPE_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    ASSIGNED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    generation: builtins.int
+    generation: _builtins.int
     """The generation; it only rises."""
-    protocol_type: builtins.str
+    protocol_type: _builtins.str
     """The kind of its members, such as `consumer`."""
-    protocol: builtins.str
+    protocol: _builtins.str
     """The assignor that they chose."""
-    leader: builtins.str
+    leader: _builtins.str
     """The id of the member that assigns."""
-    assigned: builtins.bool
+    assigned: _builtins.bool
     """Whether the members have their assignments."""
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """Its members; none if it is empty."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        generation: builtins.int = ...,
-        protocol_type: builtins.str = ...,
-        protocol: builtins.str = ...,
-        leader: builtins.str = ...,
-        members: collections.abc.Iterable[global___Member] | None = ...,
-        assigned: builtins.bool = ...,
+        name: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        protocol_type: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        leader: _builtins.str = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        assigned: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["assigned", b"assigned", "generation", b"generation", "leader", b"leader", "members", b"members", "name", b"name", "protocol", b"protocol", "protocol_type", b"protocol_type"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assigned", b"assigned", "generation", b"generation", "leader", b"leader", "members", b"members", "name", b"name", "protocol", b"protocol", "protocol_type", b"protocol_type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Group = Group
+Global___Group: _TypeAlias = Group  # noqa: Y015
 
-@typing.final
-class Member(google.protobuf.message.Message):
+@_typing.final
+class Member(_message.Message):
     """A member of a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_ID_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    CLIENT_ID_FIELD_NUMBER: builtins.int
-    CLIENT_HOST_FIELD_NUMBER: builtins.int
-    SESSION_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    REBALANCE_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    ASSIGNMENT_FIELD_NUMBER: builtins.int
-    member_id: builtins.str
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_HOST_FIELD_NUMBER: _builtins.int
+    SESSION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    REBALANCE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    ASSIGNMENT_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.str
     """The id that the coordinator gave it."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The id of a static member."""
-    client_id: builtins.str
+    client_id: _builtins.str
     """The id of its client."""
-    client_host: builtins.str
+    client_host: _builtins.str
     """The address of its client."""
-    session_timeout_ms: builtins.int
+    session_timeout_ms: _builtins.int
     """It is removed after so many milliseconds without a heartbeat."""
-    rebalance_timeout_ms: builtins.int
+    rebalance_timeout_ms: _builtins.int
     """How long a rebalance waits for it, in milliseconds."""
-    metadata: builtins.bytes
+    metadata: _builtins.bytes
     """What it told the assignor."""
-    assignment: builtins.bytes
+    assignment: _builtins.bytes
     """What the assignor gave it."""
     def __init__(
         self,
         *,
-        member_id: builtins.str = ...,
-        instance_id: builtins.str | None = ...,
-        client_id: builtins.str = ...,
-        client_host: builtins.str = ...,
-        session_timeout_ms: builtins.int = ...,
-        rebalance_timeout_ms: builtins.int = ...,
-        metadata: builtins.bytes = ...,
-        assignment: builtins.bytes = ...,
+        member_id: _builtins.str = ...,
+        instance_id: _builtins.str | None = ...,
+        client_id: _builtins.str = ...,
+        client_host: _builtins.str = ...,
+        session_timeout_ms: _builtins.int = ...,
+        rebalance_timeout_ms: _builtins.int = ...,
+        metadata: _builtins.bytes = ...,
+        assignment: _builtins.bytes = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_instance_id", b"_instance_id", "instance_id", b"instance_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_instance_id", b"_instance_id", "assignment", b"assignment", "client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id", "metadata", b"metadata", "rebalance_timeout_ms", b"rebalance_timeout_ms", "session_timeout_ms", b"session_timeout_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_instance_id", b"_instance_id"]) -> typing.Literal["instance_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_instance_id", b"_instance_id", "instance_id", b"instance_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_instance_id", b"_instance_id", "assignment", b"assignment", "client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id", "metadata", b"metadata", "rebalance_timeout_ms", b"rebalance_timeout_ms", "session_timeout_ms", b"session_timeout_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__instance_id: _TypeAlias = _typing.Literal["instance_id"]  # noqa: Y015
+    _WhichOneofArgType__instance_id: _TypeAlias = _typing.Literal["_instance_id", b"_instance_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__instance_id) -> _WhichOneofReturnType__instance_id | None: ...
 
-global___Member = Member
+Global___Member: _TypeAlias = Member  # noqa: Y015
 
-@typing.final
-class SaveGroupRequest(google.protobuf.message.Message):
+@_typing.final
+class SaveGroupRequest(_message.Message):
     """Stores a group, unless another coordinator has changed it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    EXPECTED_REVISION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    expected_revision: builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    expected_revision: _builtins.int
     """The revision that the coordinator has read or saved last; 0 if the group does not exist."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    @property
-    def group(self) -> global___Group:
+    @_builtins.property
+    def group(self) -> Global___Group:
         """The group."""
 
     def __init__(
         self,
         *,
-        group: global___Group | None = ...,
-        expected_revision: builtins.int = ...,
-        request_id: builtins.str = ...,
+        group: Global___Group | None = ...,
+        expected_revision: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["expected_revision", b"expected_revision", "group", b"group", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_revision", b"expected_revision", "group", b"group", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SaveGroupRequest = SaveGroupRequest
+Global___SaveGroupRequest: _TypeAlias = SaveGroupRequest  # noqa: Y015
 
-@typing.final
-class SaveGroupResponse(google.protobuf.message.Message):
+@_typing.final
+class SaveGroupResponse(_message.Message):
     """The response to a SaveGroupRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The group's revision; it is never used again."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SaveGroupResponse = SaveGroupResponse
+Global___SaveGroupResponse: _TypeAlias = SaveGroupResponse  # noqa: Y015
 
-@typing.final
-class DeleteGroupRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteGroupRequest(_message.Message):
     """Deletes an empty group with its offsets."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteGroupRequest = DeleteGroupRequest
+Global___DeleteGroupRequest: _TypeAlias = DeleteGroupRequest  # noqa: Y015
 
-@typing.final
-class Offset(google.protobuf.message.Message):
+@_typing.final
+class Offset(_message.Message):
     """How far a group has consumed a partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    LEADER_EPOCH_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """The topic's name."""
-    partition: builtins.int
+    partition: _builtins.int
     """The partition."""
-    offset: builtins.int
+    offset: _builtins.int
     """The next offset to read."""
-    metadata: builtins.str
+    metadata: _builtins.str
     """Whatever the consumer stores with it; at most 4 KiB."""
-    leader_epoch: builtins.int
+    leader_epoch: _builtins.int
     """The leader epoch of the last record that the consumer has read, if it knows one."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        metadata: builtins.str = ...,
-        leader_epoch: builtins.int | None = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        metadata: _builtins.str = ...,
+        leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_leader_epoch", b"_leader_epoch"]) -> typing.Literal["leader_epoch"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
-global___Offset = Offset
+Global___Offset: _TypeAlias = Offset  # noqa: Y015
 
-@typing.final
-class TopicPartition(google.protobuf.message.Message):
+@_typing.final
+class TopicPartition(_message.Message):
     """A partition of a topic."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """The topic's name."""
-    partition: builtins.int
+    partition: _builtins.int
     """The partition."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["partition", b"partition", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TopicPartition = TopicPartition
+Global___TopicPartition: _TypeAlias = TopicPartition  # noqa: Y015
 
-@typing.final
-class DeleteOffsetsRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteOffsetsRequest(_message.Message):
     """Deletes committed offsets of a group, unless its members have changed. The node that proposes it
     has checked that no member subscribes to these topics.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    EXPECTED_REVISION_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group's name."""
-    expected_revision: builtins.int
+    expected_revision: _builtins.int
     """The revision of the group that was checked."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicPartition]:
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicPartition]:
         """The partitions; those without an offset are ignored."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        expected_revision: builtins.int = ...,
-        partitions: collections.abc.Iterable[global___TopicPartition] | None = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        expected_revision: _builtins.int = ...,
+        partitions: _abc.Iterable[Global___TopicPartition] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["expected_revision", b"expected_revision", "group", b"group", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_revision", b"expected_revision", "group", b"group", "partitions", b"partitions", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteOffsetsRequest = DeleteOffsetsRequest
+Global___DeleteOffsetsRequest: _TypeAlias = DeleteOffsetsRequest  # noqa: Y015
 
-@typing.final
-class CommitOffsetsRequest(google.protobuf.message.Message):
+@_typing.final
+class CommitOffsetsRequest(_message.Message):
     """Commits offsets of a group, which it creates if necessary."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    GENERATION_FIELD_NUMBER: builtins.int
-    MEMBER_ID_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The group's name."""
-    generation: builtins.int
+    generation: _builtins.int
     """The committer's generation, which must be the stored one. If unset, the group must be empty."""
-    member_id: builtins.str
+    member_id: _builtins.str
     """The committer, which must be a member of that generation."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe."""
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Offset]:
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___Offset]:
         """The offsets."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        generation: builtins.int | None = ...,
-        member_id: builtins.str = ...,
-        offsets: collections.abc.Iterable[global___Offset] | None = ...,
-        request_id: builtins.str = ...,
+        group: _builtins.str = ...,
+        generation: _builtins.int | None = ...,
+        member_id: _builtins.str = ...,
+        offsets: _abc.Iterable[Global___Offset] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_generation", b"_generation", "generation", b"generation"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_generation", b"_generation", "generation", b"generation", "group", b"group", "member_id", b"member_id", "offsets", b"offsets", "request_id", b"request_id"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_generation", b"_generation"]) -> typing.Literal["generation"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "group", b"group", "member_id", b"member_id", "offsets", b"offsets", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
+    _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
 
-global___CommitOffsetsRequest = CommitOffsetsRequest
+Global___CommitOffsetsRequest: _TypeAlias = CommitOffsetsRequest  # noqa: Y015
 
-@typing.final
-class CommitOffsetsResponse(google.protobuf.message.Message):
+@_typing.final
+class CommitOffsetsResponse(_message.Message):
     """The response to a CommitOffsetsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    UNKNOWN_FIELD_NUMBER: builtins.int
-    @property
-    def unknown(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    UNKNOWN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def unknown(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The indexes of the offsets that were not stored, because their partitions do not exist."""
 
     def __init__(
         self,
         *,
-        unknown: collections.abc.Iterable[builtins.int] | None = ...,
+        unknown: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["unknown", b"unknown"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["unknown", b"unknown"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CommitOffsetsResponse = CommitOffsetsResponse
+Global___CommitOffsetsResponse: _TypeAlias = CommitOffsetsResponse  # noqa: Y015

@@ -3,130 +3,138 @@
 isort:skip_file
 A key-value store with revisions, history and watches."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-@typing.final
-class KeyValue(google.protobuf.message.Message):
+@_typing.final
+class KeyValue(_message.Message):
     """A version of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    CREATE_REVISION_FIELD_NUMBER: builtins.int
-    MOD_REVISION_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    MOD_REVISION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The value; at most 1.5 MiB."""
-    create_revision: builtins.int
+    create_revision: _builtins.int
     """The revision that created the key, since its last deletion if there was one."""
-    mod_revision: builtins.int
+    mod_revision: _builtins.int
     """The revision of this version."""
-    version: builtins.int
+    version: _builtins.int
     """The number of writes since the key was created; 1 at creation."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the key is bound to; 0 is none. The key is deleted when the session ends."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """The lease id of that session, if it is a lease; else 0."""
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        value: builtins.bytes = ...,
-        create_revision: builtins.int = ...,
-        mod_revision: builtins.int = ...,
-        version: builtins.int = ...,
-        session_id: builtins.int = ...,
-        lease_id: builtins.int = ...,
+        key: _builtins.bytes = ...,
+        value: _builtins.bytes = ...,
+        create_revision: _builtins.int = ...,
+        mod_revision: _builtins.int = ...,
+        version: _builtins.int = ...,
+        session_id: _builtins.int = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["create_revision", b"create_revision", "key", b"key", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "session_id", b"session_id", "value", b"value", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "key", b"key", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "session_id", b"session_id", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyValue = KeyValue
+Global___KeyValue: _TypeAlias = KeyValue  # noqa: Y015
 
-@typing.final
-class HeldLock(google.protobuf.message.Message):
+@_typing.final
+class HeldLock(_message.Message):
     """A lock that must be held with this token for a write to take effect."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The fencing token of the grant."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HeldLock = HeldLock
+Global___HeldLock: _TypeAlias = HeldLock  # noqa: Y015
 
-@typing.final
-class RangeRequest(google.protobuf.message.Message):
+@_typing.final
+class RangeRequest(_message.Message):
     """Requests one key or a range of keys."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    RANGE_END_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    COUNT_ONLY_FIELD_NUMBER: builtins.int
-    WHOLE_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    COUNT_ONLY_FIELD_NUMBER: _builtins.int
+    WHOLE_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key, or the first key of the range. Required. To read all keys, set both `key` and
     `range_end` to a single zero byte.
     """
-    range_end: builtins.bytes
+    range_end: _builtins.bytes
     """The end of the range, exclusive. Empty selects one key. A single zero byte selects every key
     from `key` to the last key of the store, with any prefix. To select a prefix, add one to its
     last byte: `a/` to `a0`.
     """
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of keys to return; 0 means the server's limit of 10,000. A response also
     ends at about 3 MiB. `more` shows whether keys were left out.
     """
-    revision: builtins.int
+    revision: _builtins.int
     """The revision to read at; 0 reads the newest. At an earlier revision, a response also ends after
     about 32 MiB of history were read, so it may have few keys or none although `more` is set.
     """
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers, without asking the leader. The response is
     consistent at its `revision`, which may be old. Default: linearizable.
     """
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omits the values. Earlier versions are still read whole, and count towards the limits of a
     transaction.
     """
-    count_only: builtins.bool
+    count_only: _builtins.bool
     """Returns only the number of keys, up to 1,000,000. `limit` does not apply."""
-    @property
-    def whole(self) -> global___WholeRange:
+    @_builtins.property
+    def whole(self) -> Global___WholeRange:
         """Reads the whole range at once, to count, filter or sort it. Only `limit` then ends the
         response, which may have up to 4 GiB and must be read within the node's --view-timeout.
         """
@@ -134,32 +142,35 @@ class RangeRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        range_end: builtins.bytes = ...,
-        limit: builtins.int = ...,
-        revision: builtins.int = ...,
-        stale: builtins.bool = ...,
-        keys_only: builtins.bool = ...,
-        count_only: builtins.bool = ...,
-        whole: global___WholeRange | None = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        limit: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        stale: _builtins.bool = ...,
+        keys_only: _builtins.bool = ...,
+        count_only: _builtins.bool = ...,
+        whole: Global___WholeRange | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["whole", b"whole"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["count_only", b"count_only", "key", b"key", "keys_only", b"keys_only", "limit", b"limit", "range_end", b"range_end", "revision", b"revision", "stale", b"stale", "whole", b"whole"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["whole", b"whole"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count_only", b"count_only", "key", b"key", "keys_only", b"keys_only", "limit", b"limit", "range_end", b"range_end", "revision", b"revision", "stale", b"stale", "whole", b"whole"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RangeRequest = RangeRequest
+Global___RangeRequest: _TypeAlias = RangeRequest  # noqa: Y015
 
-@typing.final
-class WholeRange(google.protobuf.message.Message):
+@_typing.final
+class WholeRange(_message.Message):
     """Selects and orders the keys of a whole range. `limit` applies after both."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _SortBy:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _SortByEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[WholeRange._SortBy.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _SortByEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[WholeRange._SortBy.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         SORT_BY_UNSPECIFIED: WholeRange._SortBy.ValueType  # 0
         """The key."""
         SORT_BY_VERSION: WholeRange._SortBy.ValueType  # 1
@@ -185,109 +196,119 @@ class WholeRange(google.protobuf.message.Message):
     SORT_BY_VALUE: WholeRange.SortBy.ValueType  # 4
     """The value."""
 
-    SORT_BY_FIELD_NUMBER: builtins.int
-    DESCENDING_FIELD_NUMBER: builtins.int
-    MIN_MOD_REVISION_FIELD_NUMBER: builtins.int
-    MAX_MOD_REVISION_FIELD_NUMBER: builtins.int
-    MIN_CREATE_REVISION_FIELD_NUMBER: builtins.int
-    MAX_CREATE_REVISION_FIELD_NUMBER: builtins.int
-    sort_by: global___WholeRange.SortBy.ValueType
+    SORT_BY_FIELD_NUMBER: _builtins.int
+    DESCENDING_FIELD_NUMBER: _builtins.int
+    MIN_MOD_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_MOD_REVISION_FIELD_NUMBER: _builtins.int
+    MIN_CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    MAX_CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    sort_by: Global___WholeRange.SortBy.ValueType
     """The field to sort by."""
-    descending: builtins.bool
+    descending: _builtins.bool
     """Whether the largest comes first."""
-    min_mod_revision: builtins.int
+    min_mod_revision: _builtins.int
     """Omits keys that were last changed before this revision."""
-    max_mod_revision: builtins.int
+    max_mod_revision: _builtins.int
     """Omits keys that were last changed after this revision."""
-    min_create_revision: builtins.int
+    min_create_revision: _builtins.int
     """Omits keys that were created before this revision."""
-    max_create_revision: builtins.int
+    max_create_revision: _builtins.int
     """Omits keys that were created after this revision."""
     def __init__(
         self,
         *,
-        sort_by: global___WholeRange.SortBy.ValueType = ...,
-        descending: builtins.bool = ...,
-        min_mod_revision: builtins.int = ...,
-        max_mod_revision: builtins.int | None = ...,
-        min_create_revision: builtins.int = ...,
-        max_create_revision: builtins.int | None = ...,
+        sort_by: Global___WholeRange.SortBy.ValueType = ...,
+        descending: _builtins.bool = ...,
+        min_mod_revision: _builtins.int = ...,
+        max_mod_revision: _builtins.int | None = ...,
+        min_create_revision: _builtins.int = ...,
+        max_create_revision: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_max_create_revision", b"_max_create_revision", "_max_mod_revision", b"_max_mod_revision", "max_create_revision", b"max_create_revision", "max_mod_revision", b"max_mod_revision"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_create_revision", b"_max_create_revision", "_max_mod_revision", b"_max_mod_revision", "descending", b"descending", "max_create_revision", b"max_create_revision", "max_mod_revision", b"max_mod_revision", "min_create_revision", b"min_create_revision", "min_mod_revision", b"min_mod_revision", "sort_by", b"sort_by"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_create_revision", b"_max_create_revision"]) -> typing.Literal["max_create_revision"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_mod_revision", b"_max_mod_revision"]) -> typing.Literal["max_mod_revision"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_create_revision", b"_max_create_revision", "_max_mod_revision", b"_max_mod_revision", "max_create_revision", b"max_create_revision", "max_mod_revision", b"max_mod_revision"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_create_revision", b"_max_create_revision", "_max_mod_revision", b"_max_mod_revision", "descending", b"descending", "max_create_revision", b"max_create_revision", "max_mod_revision", b"max_mod_revision", "min_create_revision", b"min_create_revision", "min_mod_revision", b"min_mod_revision", "sort_by", b"sort_by"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__max_create_revision: _TypeAlias = _typing.Literal["max_create_revision"]  # noqa: Y015
+    _WhichOneofArgType__max_create_revision: _TypeAlias = _typing.Literal["_max_create_revision", b"_max_create_revision"]  # noqa: Y015
+    _WhichOneofReturnType__max_mod_revision: _TypeAlias = _typing.Literal["max_mod_revision"]  # noqa: Y015
+    _WhichOneofArgType__max_mod_revision: _TypeAlias = _typing.Literal["_max_mod_revision", b"_max_mod_revision"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_create_revision) -> _WhichOneofReturnType__max_create_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_mod_revision) -> _WhichOneofReturnType__max_mod_revision | None: ...
 
-global___WholeRange = WholeRange
+Global___WholeRange: _TypeAlias = WholeRange  # noqa: Y015
 
-@typing.final
-class RangeResponse(google.protobuf.message.Message):
+@_typing.final
+class RangeResponse(_message.Message):
     """The response to a RangeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KVS_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    MORE_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    NEXT_KEY_FIELD_NUMBER: builtins.int
-    count: builtins.int
+    KVS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    NEXT_KEY_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
     """The number of keys in `kvs`; with `count_only` or `whole`, the number of keys in the range,
     before any filter.
     """
-    more: builtins.bool
+    more: _builtins.bool
     """Whether the range has more keys than were returned or counted."""
-    revision: builtins.int
+    revision: _builtins.int
     """The store's revision at the time of the read."""
-    next_key: builtins.bytes
+    next_key: _builtins.bytes
     """The first key that was left out: use it as the `key` of the next request. Empty if `more` is
     not set, and with `whole`.
     """
-    @property
-    def kvs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyValue]:
+    @_builtins.property
+    def kvs(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyValue]:
         """The keys in ascending byte order, unless `whole` sorts them."""
 
     def __init__(
         self,
         *,
-        kvs: collections.abc.Iterable[global___KeyValue] | None = ...,
-        count: builtins.int = ...,
-        more: builtins.bool = ...,
-        revision: builtins.int = ...,
-        next_key: builtins.bytes = ...,
+        kvs: _abc.Iterable[Global___KeyValue] | None = ...,
+        count: _builtins.int = ...,
+        more: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+        next_key: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "kvs", b"kvs", "more", b"more", "next_key", b"next_key", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "kvs", b"kvs", "more", b"more", "next_key", b"next_key", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RangeResponse = RangeResponse
+Global___RangeResponse: _TypeAlias = RangeResponse  # noqa: Y015
 
-@typing.final
-class PutRequest(google.protobuf.message.Message):
+@_typing.final
+class PutRequest(_message.Message):
     """Writes one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    PREV_KV_FIELD_NUMBER: builtins.int
-    REQUIRE_LOCK_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    KEEP_VALUE_FIELD_NUMBER: builtins.int
-    KEEP_SESSION_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    REQUIRE_LOCK_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    KEEP_VALUE_FIELD_NUMBER: _builtins.int
+    KEEP_SESSION_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key; as in KeyValue."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The value; at most 1.5 MiB."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """Binds the key to this session; the key is deleted when the session ends. 0 is none.
     NOT_FOUND if the session does not exist, or is a lease.
     """
-    prev_kv: builtins.bool
+    prev_kv: _builtins.bool
     """Whether to return the replaced version."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`. A request with the same id
     takes effect at most once, and a retry gets the first response. INVALID_ARGUMENT if the id was
     used for a different request.
@@ -303,184 +324,202 @@ class PutRequest(google.protobuf.message.Message):
 
     Empty: a retry may be applied twice.
     """
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """Binds the key to this lease instead of a session. NOT_FOUND if it does not exist.
     INVALID_ARGUMENT (TOO_LARGE) if its keys would exceed the WriteLimits.
     """
-    keep_value: builtins.bool
+    keep_value: _builtins.bool
     """Keeps the key's value; `value` must be empty. NOT_FOUND (KEY_NOT_FOUND) without such a key."""
-    keep_session: builtins.bool
+    keep_session: _builtins.bool
     """Keeps the key's session or lease; both ids must be 0. NOT_FOUND as for `keep_value`."""
-    @property
-    def require_lock(self) -> global___HeldLock:
+    @_builtins.property
+    def require_lock(self) -> Global___HeldLock:
         """The write takes effect only while this lock is held with this token; else FAILED_PRECONDITION."""
 
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        value: builtins.bytes = ...,
-        session_id: builtins.int = ...,
-        prev_kv: builtins.bool = ...,
-        require_lock: global___HeldLock | None = ...,
-        request_id: builtins.str = ...,
-        lease_id: builtins.int = ...,
-        keep_value: builtins.bool = ...,
-        keep_session: builtins.bool = ...,
+        key: _builtins.bytes = ...,
+        value: _builtins.bytes = ...,
+        session_id: _builtins.int = ...,
+        prev_kv: _builtins.bool = ...,
+        require_lock: Global___HeldLock | None = ...,
+        request_id: _builtins.str = ...,
+        lease_id: _builtins.int = ...,
+        keep_value: _builtins.bool = ...,
+        keep_session: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["require_lock", b"require_lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["keep_session", b"keep_session", "keep_value", b"keep_value", "key", b"key", "lease_id", b"lease_id", "prev_kv", b"prev_kv", "request_id", b"request_id", "require_lock", b"require_lock", "session_id", b"session_id", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["require_lock", b"require_lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_session", b"keep_session", "keep_value", b"keep_value", "key", b"key", "lease_id", b"lease_id", "prev_kv", b"prev_kv", "request_id", b"request_id", "require_lock", b"require_lock", "session_id", b"session_id", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PutRequest = PutRequest
+Global___PutRequest: _TypeAlias = PutRequest  # noqa: Y015
 
-@typing.final
-class PutResponse(google.protobuf.message.Message):
+@_typing.final
+class PutResponse(_message.Message):
     """The response to a PutRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    PREV_KV_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the write."""
-    @property
-    def prev_kv(self) -> global___KeyValue:
+    @_builtins.property
+    def prev_kv(self) -> Global___KeyValue:
         """The replaced version, if requested and present."""
 
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        prev_kv: global___KeyValue | None = ...,
+        revision: _builtins.int = ...,
+        prev_kv: Global___KeyValue | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["prev_kv", b"prev_kv"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["prev_kv", b"prev_kv", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["prev_kv", b"prev_kv"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prev_kv", b"prev_kv", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PutResponse = PutResponse
+Global___PutResponse: _TypeAlias = PutResponse  # noqa: Y015
 
-@typing.final
-class StreamedPut(google.protobuf.message.Message):
+@_typing.final
+class StreamedPut(_message.Message):
     """A put in a put stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key; as in KeyValue."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The value; at most 1.5 MiB."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """Binds the key to this session; as in PutRequest."""
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        value: builtins.bytes = ...,
-        session_id: builtins.int = ...,
+        key: _builtins.bytes = ...,
+        value: _builtins.bytes = ...,
+        session_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "session_id", b"session_id", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "session_id", b"session_id", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StreamedPut = StreamedPut
+Global___StreamedPut: _TypeAlias = StreamedPut  # noqa: Y015
 
-@typing.final
-class PutStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class PutStreamRequest(_message.Message):
     """The next puts of a put stream. The puts of a stream are numbered 1, 2, 3 and so on, independent
     of how they are split into messages. A message with an invalid put is rejected as a whole and
     ends the stream; earlier messages are still processed.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_ID_FIELD_NUMBER: builtins.int
-    FIRST_SEQUENCE_FIELD_NUMBER: builtins.int
-    PUTS_FIELD_NUMBER: builtins.int
-    stream_id: builtins.str
+    STREAM_ID_FIELD_NUMBER: _builtins.int
+    FIRST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    PUTS_FIELD_NUMBER: _builtins.int
+    stream_id: _builtins.str
     """The stream's id, a UUID. Set it in the first message; later messages can omit or repeat it. If
     the first message omits it, the server generates one and returns it in the first response.
     """
-    first_sequence: builtins.int
+    first_sequence: _builtins.int
     """The number of the first of `puts`. Required in the first message if it has a `stream_id`: 1
     for a new stream, else the first put that was not acknowledged. In other messages, 0 means the
     next number.
     """
-    @property
-    def puts(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StreamedPut]:
+    @_builtins.property
+    def puts(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamedPut]:
         """The puts in order; at most 10,000 and 4 MiB in total. May be empty."""
 
     def __init__(
         self,
         *,
-        stream_id: builtins.str = ...,
-        first_sequence: builtins.int = ...,
-        puts: collections.abc.Iterable[global___StreamedPut] | None = ...,
+        stream_id: _builtins.str = ...,
+        first_sequence: _builtins.int = ...,
+        puts: _abc.Iterable[Global___StreamedPut] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_sequence", b"first_sequence", "puts", b"puts", "stream_id", b"stream_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_sequence", b"first_sequence", "puts", b"puts", "stream_id", b"stream_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PutStreamRequest = PutStreamRequest
+Global___PutStreamRequest: _TypeAlias = PutStreamRequest  # noqa: Y015
 
-@typing.final
-class PutStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class PutStreamResponse(_message.Message):
     """Acknowledges puts of a put stream. Responses arrive in order."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STREAM_ID_FIELD_NUMBER: builtins.int
-    FIRST_SEQUENCE_FIELD_NUMBER: builtins.int
-    LAST_SEQUENCE_FIELD_NUMBER: builtins.int
-    FIRST_REVISION_FIELD_NUMBER: builtins.int
-    LAST_REVISION_FIELD_NUMBER: builtins.int
-    stream_id: builtins.str
+    STREAM_ID_FIELD_NUMBER: _builtins.int
+    FIRST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    LAST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    FIRST_REVISION_FIELD_NUMBER: _builtins.int
+    LAST_REVISION_FIELD_NUMBER: _builtins.int
+    stream_id: _builtins.str
     """The stream's id; only in the first response."""
-    first_sequence: builtins.int
+    first_sequence: _builtins.int
     """The number of the first put that took effect with this response; `last_sequence` plus one if
     all had been applied before.
     """
-    last_sequence: builtins.int
+    last_sequence: _builtins.int
     """All puts of the stream up to this number are durable and applied."""
-    first_revision: builtins.int
+    first_revision: _builtins.int
     """The revision of put `first_sequence`; each following put has the next revision. 0 if no put
     took effect with this response.
     """
-    last_revision: builtins.int
+    last_revision: _builtins.int
     """The revision of put `last_sequence`."""
     def __init__(
         self,
         *,
-        stream_id: builtins.str = ...,
-        first_sequence: builtins.int = ...,
-        last_sequence: builtins.int = ...,
-        first_revision: builtins.int = ...,
-        last_revision: builtins.int = ...,
+        stream_id: _builtins.str = ...,
+        first_sequence: _builtins.int = ...,
+        last_sequence: _builtins.int = ...,
+        first_revision: _builtins.int = ...,
+        last_revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_revision", b"first_revision", "first_sequence", b"first_sequence", "last_revision", b"last_revision", "last_sequence", b"last_sequence", "stream_id", b"stream_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_revision", b"first_revision", "first_sequence", b"first_sequence", "last_revision", b"last_revision", "last_sequence", b"last_sequence", "stream_id", b"stream_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PutStreamResponse = PutStreamResponse
+Global___PutStreamResponse: _TypeAlias = PutStreamResponse  # noqa: Y015
 
-@typing.final
-class DeleteRangeRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRangeRequest(_message.Message):
     """Deletes one key or a range of keys."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    RANGE_END_FIELD_NUMBER: builtins.int
-    PREV_KV_FIELD_NUMBER: builtins.int
-    REQUIRE_LOCK_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    REQUIRE_LOCK_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key, or the first key of the range."""
-    range_end: builtins.bytes
+    range_end: _builtins.bytes
     """The end of the range, exclusive; as in RangeRequest. A single zero byte is no prefix: it
     deletes every key from `key` to the last key of the store.
     """
-    prev_kv: builtins.bool
+    prev_kv: _builtins.bool
     """Whether to return the deleted versions."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
-    @property
-    def require_lock(self) -> global___HeldLock:
+    @_builtins.property
+    def require_lock(self) -> Global___HeldLock:
         """The deletion takes effect only while this lock is held with this token; else
         FAILED_PRECONDITION.
         """
@@ -488,59 +527,66 @@ class DeleteRangeRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        range_end: builtins.bytes = ...,
-        prev_kv: builtins.bool = ...,
-        require_lock: global___HeldLock | None = ...,
-        request_id: builtins.str = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        prev_kv: _builtins.bool = ...,
+        require_lock: Global___HeldLock | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["require_lock", b"require_lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "prev_kv", b"prev_kv", "range_end", b"range_end", "request_id", b"request_id", "require_lock", b"require_lock"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["require_lock", b"require_lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "prev_kv", b"prev_kv", "range_end", b"range_end", "request_id", b"request_id", "require_lock", b"require_lock"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRangeRequest = DeleteRangeRequest
+Global___DeleteRangeRequest: _TypeAlias = DeleteRangeRequest  # noqa: Y015
 
-@typing.final
-class DeleteRangeResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteRangeResponse(_message.Message):
     """The response to a DeleteRangeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    PREV_KVS_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    PREV_KVS_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The store's revision after the deletion; unchanged if nothing was deleted."""
-    deleted: builtins.int
+    deleted: _builtins.int
     """The number of deleted keys."""
-    @property
-    def prev_kvs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyValue]:
+    @_builtins.property
+    def prev_kvs(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyValue]:
         """The deleted versions, if requested."""
 
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        deleted: builtins.int = ...,
-        prev_kvs: collections.abc.Iterable[global___KeyValue] | None = ...,
+        revision: _builtins.int = ...,
+        deleted: _builtins.int = ...,
+        prev_kvs: _abc.Iterable[Global___KeyValue] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "prev_kvs", b"prev_kvs", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "prev_kvs", b"prev_kvs", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRangeResponse = DeleteRangeResponse
+Global___DeleteRangeResponse: _TypeAlias = DeleteRangeResponse  # noqa: Y015
 
-@typing.final
-class Compare(google.protobuf.message.Message):
+@_typing.final
+class Compare(_message.Message):
     """A comparison in a transaction. A missing key has version, revisions and session 0; any
     comparison of its value fails.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Operator:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _OperatorEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Compare._Operator.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _OperatorEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Compare._Operator.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         OPERATOR_UNSPECIFIED: Compare._Operator.ValueType  # 0
         """Not set: INVALID_ARGUMENT."""
         OPERATOR_EQUAL: Compare._Operator.ValueType  # 1
@@ -566,84 +612,88 @@ class Compare(google.protobuf.message.Message):
     OPERATOR_LESS: Compare.Operator.ValueType  # 4
     """Less than the given value."""
 
-    KEY_FIELD_NUMBER: builtins.int
-    RANGE_END_FIELD_NUMBER: builtins.int
-    OPERATOR_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    CREATE_REVISION_FIELD_NUMBER: builtins.int
-    MOD_REVISION_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    HELD_LOCK_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    OPERATOR_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    MOD_REVISION_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    HELD_LOCK_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key to compare; ignored for `held_lock`."""
-    range_end: builtins.bytes
+    range_end: _builtins.bytes
     """The end of a range in which every key must match; empty compares one key."""
-    operator: global___Compare.Operator.ValueType
+    operator: Global___Compare.Operator.ValueType
     """The operator; ignored for `held_lock`."""
-    version: builtins.int
+    version: _builtins.int
     """The key's version; 0 if it does not exist. It starts again at 1 after a deletion, so compare
     `mod_revision` to make sure that a key has not changed.
     """
-    create_revision: builtins.int
+    create_revision: _builtins.int
     """The key's creation revision; 0 if it does not exist."""
-    mod_revision: builtins.int
+    mod_revision: _builtins.int
     """The revision of the key's last change; 0 if it does not exist."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The key's value."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the key is bound to; 0 is none."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """The lease that the key is bound to; 0 is none."""
-    @property
-    def held_lock(self) -> global___HeldLock:
+    @_builtins.property
+    def held_lock(self) -> Global___HeldLock:
         """Matches while this lock is held with this token."""
 
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        range_end: builtins.bytes = ...,
-        operator: global___Compare.Operator.ValueType = ...,
-        version: builtins.int = ...,
-        create_revision: builtins.int = ...,
-        mod_revision: builtins.int = ...,
-        value: builtins.bytes = ...,
-        session_id: builtins.int = ...,
-        held_lock: global___HeldLock | None = ...,
-        lease_id: builtins.int = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        operator: Global___Compare.Operator.ValueType = ...,
+        version: _builtins.int = ...,
+        create_revision: _builtins.int = ...,
+        mod_revision: _builtins.int = ...,
+        value: _builtins.bytes = ...,
+        session_id: _builtins.int = ...,
+        held_lock: Global___HeldLock | None = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["create_revision", b"create_revision", "held_lock", b"held_lock", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "session_id", b"session_id", "target", b"target", "value", b"value", "version", b"version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["create_revision", b"create_revision", "held_lock", b"held_lock", "key", b"key", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "operator", b"operator", "range_end", b"range_end", "session_id", b"session_id", "target", b"target", "value", b"value", "version", b"version"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["target", b"target"]) -> typing.Literal["version", "create_revision", "mod_revision", "value", "session_id", "held_lock", "lease_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "held_lock", b"held_lock", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "session_id", b"session_id", "target", b"target", "value", b"value", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "held_lock", b"held_lock", "key", b"key", "lease_id", b"lease_id", "mod_revision", b"mod_revision", "operator", b"operator", "range_end", b"range_end", "session_id", b"session_id", "target", b"target", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_target: _TypeAlias = _typing.Literal["version", "create_revision", "mod_revision", "value", "session_id", "held_lock", "lease_id"]  # noqa: Y015
+    _WhichOneofArgType_target: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_target) -> _WhichOneofReturnType_target | None: ...
 
-global___Compare = Compare
+Global___Compare: _TypeAlias = Compare  # noqa: Y015
 
-@typing.final
-class RequestOp(google.protobuf.message.Message):
+@_typing.final
+class RequestOp(_message.Message):
     """An operation of a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGE_FIELD_NUMBER: builtins.int
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_RANGE_FIELD_NUMBER: builtins.int
-    TXN_FIELD_NUMBER: builtins.int
-    @property
-    def range(self) -> global___RangeRequest:
+    RANGE_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_RANGE_FIELD_NUMBER: _builtins.int
+    TXN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def range(self) -> Global___RangeRequest:
         """Reads a range, including earlier changes of this transaction."""
 
-    @property
-    def put(self) -> global___PutRequest:
+    @_builtins.property
+    def put(self) -> Global___PutRequest:
         """Writes a key."""
 
-    @property
-    def delete_range(self) -> global___DeleteRangeRequest:
+    @_builtins.property
+    def delete_range(self) -> Global___DeleteRangeRequest:
         """Deletes a range."""
 
-    @property
-    def txn(self) -> global___TxnRequest:
+    @_builtins.property
+    def txn(self) -> Global___TxnRequest:
         """Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
         are shorter than the limit by the longest list of each transaction around it. All levels together
         have about 250,000 comparisons and operations by default (--buffer-memory).
@@ -652,166 +702,186 @@ class RequestOp(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        range: global___RangeRequest | None = ...,
-        put: global___PutRequest | None = ...,
-        delete_range: global___DeleteRangeRequest | None = ...,
-        txn: global___TxnRequest | None = ...,
+        range: Global___RangeRequest | None = ...,
+        put: Global___PutRequest | None = ...,
+        delete_range: Global___DeleteRangeRequest | None = ...,
+        txn: Global___TxnRequest | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "request", b"request", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "request", b"request", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["request", b"request"]) -> typing.Literal["range", "put", "delete_range", "txn"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "request", b"request", "txn", b"txn"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "request", b"request", "txn", b"txn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["range", "put", "delete_range", "txn"]  # noqa: Y015
+    _WhichOneofArgType_request: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_request) -> _WhichOneofReturnType_request | None: ...
 
-global___RequestOp = RequestOp
+Global___RequestOp: _TypeAlias = RequestOp  # noqa: Y015
 
-@typing.final
-class ResponseOp(google.protobuf.message.Message):
+@_typing.final
+class ResponseOp(_message.Message):
     """The response to one operation of a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGE_FIELD_NUMBER: builtins.int
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_RANGE_FIELD_NUMBER: builtins.int
-    TXN_FIELD_NUMBER: builtins.int
-    @property
-    def range(self) -> global___RangeResponse:
+    RANGE_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_RANGE_FIELD_NUMBER: _builtins.int
+    TXN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def range(self) -> Global___RangeResponse:
         """To a range request."""
 
-    @property
-    def put(self) -> global___PutResponse:
+    @_builtins.property
+    def put(self) -> Global___PutResponse:
         """To a put."""
 
-    @property
-    def delete_range(self) -> global___DeleteRangeResponse:
+    @_builtins.property
+    def delete_range(self) -> Global___DeleteRangeResponse:
         """To a deletion."""
 
-    @property
-    def txn(self) -> global___TxnResponse:
+    @_builtins.property
+    def txn(self) -> Global___TxnResponse:
         """To a nested transaction."""
 
     def __init__(
         self,
         *,
-        range: global___RangeResponse | None = ...,
-        put: global___PutResponse | None = ...,
-        delete_range: global___DeleteRangeResponse | None = ...,
-        txn: global___TxnResponse | None = ...,
+        range: Global___RangeResponse | None = ...,
+        put: Global___PutResponse | None = ...,
+        delete_range: Global___DeleteRangeResponse | None = ...,
+        txn: Global___TxnResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "response", b"response", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "response", b"response", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["response", b"response"]) -> typing.Literal["range", "put", "delete_range", "txn"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "response", b"response", "txn", b"txn"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delete_range", b"delete_range", "put", b"put", "range", b"range", "response", b"response", "txn", b"txn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_response: _TypeAlias = _typing.Literal["range", "put", "delete_range", "txn"]  # noqa: Y015
+    _WhichOneofArgType_response: _TypeAlias = _typing.Literal["response", b"response"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_response) -> _WhichOneofReturnType_response | None: ...
 
-global___ResponseOp = ResponseOp
+Global___ResponseOp: _TypeAlias = ResponseOp  # noqa: Y015
 
-@typing.final
-class TxnRequest(google.protobuf.message.Message):
+@_typing.final
+class TxnRequest(_message.Message):
     """A transaction: comparisons, then one of two lists of operations."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    COMPARE_FIELD_NUMBER: builtins.int
-    SUCCESS_FIELD_NUMBER: builtins.int
-    FAILURE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    COMPARE_FIELD_NUMBER: _builtins.int
+    SUCCESS_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
-    @property
-    def compare(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Compare]:
+    @_builtins.property
+    def compare(self) -> _containers.RepeatedCompositeFieldContainer[Global___Compare]:
         """All must match for `success` to run; an empty list matches."""
 
-    @property
-    def success(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RequestOp]:
+    @_builtins.property
+    def success(self) -> _containers.RepeatedCompositeFieldContainer[Global___RequestOp]:
         """Runs if all comparisons match; at most WriteLimits.operations."""
 
-    @property
-    def failure(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RequestOp]:
+    @_builtins.property
+    def failure(self) -> _containers.RepeatedCompositeFieldContainer[Global___RequestOp]:
         """Runs if a comparison does not match; at most WriteLimits.operations."""
 
     def __init__(
         self,
         *,
-        compare: collections.abc.Iterable[global___Compare] | None = ...,
-        success: collections.abc.Iterable[global___RequestOp] | None = ...,
-        failure: collections.abc.Iterable[global___RequestOp] | None = ...,
-        request_id: builtins.str = ...,
+        compare: _abc.Iterable[Global___Compare] | None = ...,
+        success: _abc.Iterable[Global___RequestOp] | None = ...,
+        failure: _abc.Iterable[Global___RequestOp] | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["compare", b"compare", "failure", b"failure", "request_id", b"request_id", "success", b"success"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "request_id", b"request_id", "success", b"success"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TxnRequest = TxnRequest
+Global___TxnRequest: _TypeAlias = TxnRequest  # noqa: Y015
 
-@typing.final
-class TxnResponse(google.protobuf.message.Message):
+@_typing.final
+class TxnResponse(_message.Message):
     """The response to a TxnRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUCCEEDED_FIELD_NUMBER: builtins.int
-    RESPONSES_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    succeeded: builtins.bool
+    SUCCEEDED_FIELD_NUMBER: _builtins.int
+    RESPONSES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    succeeded: _builtins.bool
     """Whether all comparisons matched."""
-    revision: builtins.int
+    revision: _builtins.int
     """The store's revision after the transaction; unchanged if it changed nothing."""
-    @property
-    def responses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ResponseOp]:
+    @_builtins.property
+    def responses(self) -> _containers.RepeatedCompositeFieldContainer[Global___ResponseOp]:
         """The responses, in the order of the executed operations."""
 
     def __init__(
         self,
         *,
-        succeeded: builtins.bool = ...,
-        responses: collections.abc.Iterable[global___ResponseOp] | None = ...,
-        revision: builtins.int = ...,
+        succeeded: _builtins.bool = ...,
+        responses: _abc.Iterable[Global___ResponseOp] | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["responses", b"responses", "revision", b"revision", "succeeded", b"succeeded"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["responses", b"responses", "revision", b"revision", "succeeded", b"succeeded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TxnResponse = TxnResponse
+Global___TxnResponse: _TypeAlias = TxnResponse  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Subscribes to changes of a key or range."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    RANGE_END_FIELD_NUMBER: builtins.int
-    START_REVISION_FIELD_NUMBER: builtins.int
-    PREV_KV_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    RANGE_END_FIELD_NUMBER: _builtins.int
+    START_REVISION_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """The key, or the first key of the range; as in RangeRequest."""
-    range_end: builtins.bytes
+    range_end: _builtins.bytes
     """The end of the range, exclusive; as in RangeRequest."""
-    start_revision: builtins.int
+    start_revision: _builtins.int
     """The first revision to deliver; 0 starts after the newest revision.
     OUT_OF_RANGE if it is below the compact revision. The changes of that revision itself come
     without the versions before them.
     """
-    prev_kv: builtins.bool
+    prev_kv: _builtins.bool
     """Whether to include the replaced version in each change, if history still has it."""
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        range_end: builtins.bytes = ...,
-        start_revision: builtins.int = ...,
-        prev_kv: builtins.bool = ...,
+        key: _builtins.bytes = ...,
+        range_end: _builtins.bytes = ...,
+        start_revision: _builtins.int = ...,
+        prev_kv: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "prev_kv", b"prev_kv", "range_end", b"range_end", "start_revision", b"start_revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "prev_kv", b"prev_kv", "range_end", b"range_end", "start_revision", b"start_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class KvEvent(google.protobuf.message.Message):
+@_typing.final
+class KvEvent(_message.Message):
     """A change of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[KvEvent._Kind.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[KvEvent._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: KvEvent._Kind.ValueType  # 0
         """Never sent."""
         KIND_PUT: KvEvent._Kind.ValueType  # 1
@@ -829,399 +899,458 @@ class KvEvent(google.protobuf.message.Message):
     KIND_DELETE: KvEvent.Kind.ValueType  # 2
     """The key was deleted; `kv` has the key and the revision of the deletion."""
 
-    KIND_FIELD_NUMBER: builtins.int
-    KV_FIELD_NUMBER: builtins.int
-    PREV_KV_FIELD_NUMBER: builtins.int
-    kind: global___KvEvent.Kind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    KV_FIELD_NUMBER: _builtins.int
+    PREV_KV_FIELD_NUMBER: _builtins.int
+    kind: Global___KvEvent.Kind.ValueType
     """The kind of change."""
-    @property
-    def kv(self) -> global___KeyValue:
+    @_builtins.property
+    def kv(self) -> Global___KeyValue:
         """The key after the change."""
 
-    @property
-    def prev_kv(self) -> global___KeyValue:
+    @_builtins.property
+    def prev_kv(self) -> Global___KeyValue:
         """The previous version, if requested and present."""
 
     def __init__(
         self,
         *,
-        kind: global___KvEvent.Kind.ValueType = ...,
-        kv: global___KeyValue | None = ...,
-        prev_kv: global___KeyValue | None = ...,
+        kind: Global___KvEvent.Kind.ValueType = ...,
+        kv: Global___KeyValue | None = ...,
+        prev_kv: Global___KeyValue | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["kv", b"kv", "prev_kv", b"prev_kv"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["kind", b"kind", "kv", b"kv", "prev_kv", b"prev_kv"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["kv", b"kv", "prev_kv", b"prev_kv"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "kv", b"kv", "prev_kv", b"prev_kv"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KvEvent = KvEvent
+Global___KvEvent: _TypeAlias = KvEvent  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """A batch of changes, or a marker without changes. A response is at most 3 MiB."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    FRAGMENT_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    FRAGMENT_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """All changes up to and including this revision have been delivered: resume at the next one. In a
     fragment, this is the revision before that of its changes.
     """
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Set once each time the stream has caught up: all changes that were acknowledged before the
     call have been delivered. A node that cannot reach a majority does not set it. Set again after
     the stream fell behind.
     """
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Set if this reader was too slow and continues from stored history. No change is lost."""
-    fragment: builtins.bool
+    fragment: _builtins.bool
     """Set on all but the last part of a revision that is too large for one response. Such a part has
     only changes of this revision. If the stream breaks, resume at this revision, not after it:
     its changes are delivered again in the same order.
     """
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KvEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___KvEvent]:
         """The changes in revision order; empty in a marker."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___KvEvent] | None = ...,
-        revision: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
-        fragment: builtins.bool = ...,
+        events: _abc.Iterable[Global___KvEvent] | None = ...,
+        revision: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
+        fragment: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "fragment", b"fragment", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "fragment", b"fragment", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
-@typing.final
-class CompactRequest(google.protobuf.message.Message):
+@_typing.final
+class CompactRequest(_message.Message):
     """Discards history."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    COORDINATION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    COORDINATION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """Versions that were replaced at or before this revision are discarded; earlier revisions can no
     longer be read.
     """
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
-    coordination: builtins.bool
+    coordination: _builtins.bool
     """Compacts the history of locks, instances, documents and members instead, to free disk space.
     `revision` is then a coordination revision, or 0 for the newest.
     """
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        request_id: builtins.str = ...,
-        coordination: builtins.bool = ...,
+        revision: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        coordination: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["coordination", b"coordination", "request_id", b"request_id", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["coordination", b"coordination", "request_id", b"request_id", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CompactRequest = CompactRequest
+Global___CompactRequest: _TypeAlias = CompactRequest  # noqa: Y015
 
-@typing.final
-class CompactResponse(google.protobuf.message.Message):
+@_typing.final
+class CompactResponse(_message.Message):
     """The response to a CompactRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The newest revision of the history that was compacted."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CompactResponse = CompactResponse
+Global___CompactResponse: _TypeAlias = CompactResponse  # noqa: Y015
 
-@typing.final
-class Retention(google.protobuf.message.Message):
+@_typing.final
+class Retention(_message.Message):
     """How much history of keys is kept. Without a limit, it is kept until a client compacts it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISIONS_FIELD_NUMBER: builtins.int
-    AGE_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    revisions: builtins.int
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    AGE_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    revisions: _builtins.int
     """At least so many revisions, and at most a tenth more; from 1."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The changes of about this size at most; from 1 MiB. At the size, the older half is compacted.
     A change counts as its key, its value and 64 bytes.
     """
-    @property
-    def age(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def age(self) -> _duration_pb2.Duration:
         """The revisions of at least this long, and of at most a tenth longer; 1 s to 10 years."""
 
     def __init__(
         self,
         *,
-        revisions: builtins.int = ...,
-        age: google.protobuf.duration_pb2.Duration | None = ...,
-        bytes: builtins.int = ...,
+        revisions: _builtins.int = ...,
+        age: _duration_pb2.Duration | None = ...,
+        bytes: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["limit", b"limit"]) -> typing.Literal["revisions", "age", "bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "bytes", b"bytes", "limit", b"limit", "revisions", b"revisions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_limit: _TypeAlias = _typing.Literal["revisions", "age", "bytes"]  # noqa: Y015
+    _WhichOneofArgType_limit: _TypeAlias = _typing.Literal["limit", b"limit"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_limit) -> _WhichOneofReturnType_limit | None: ...
 
-global___Retention = Retention
+Global___Retention: _TypeAlias = Retention  # noqa: Y015
 
-@typing.final
-class SetRetentionRequest(google.protobuf.message.Message):
+@_typing.final
+class SetRetentionRequest(_message.Message):
     """Changes the retention. A new age counts from now, also for the existing history."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RETENTION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    RETENTION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
-    @property
-    def retention(self) -> global___Retention:
+    @_builtins.property
+    def retention(self) -> Global___Retention:
         """The new retention. Required."""
 
     def __init__(
         self,
         *,
-        retention: global___Retention | None = ...,
-        request_id: builtins.str = ...,
+        retention: Global___Retention | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "retention", b"retention"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "retention", b"retention"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetRetentionRequest = SetRetentionRequest
+Global___SetRetentionRequest: _TypeAlias = SetRetentionRequest  # noqa: Y015
 
-@typing.final
-class SetRetentionResponse(google.protobuf.message.Message):
+@_typing.final
+class SetRetentionResponse(_message.Message):
     """The response to a SetRetentionRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The store's revision."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetRetentionResponse = SetRetentionResponse
+Global___SetRetentionResponse: _TypeAlias = SetRetentionResponse  # noqa: Y015
 
-@typing.final
-class GetRetentionRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRetentionRequest(_message.Message):
     """Requests the retention."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in RangeRequest."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRetentionRequest = GetRetentionRequest
+Global___GetRetentionRequest: _TypeAlias = GetRetentionRequest  # noqa: Y015
 
-@typing.final
-class GetRetentionResponse(google.protobuf.message.Message):
+@_typing.final
+class GetRetentionResponse(_message.Message):
     """The response to a GetRetentionRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RETENTION_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    COMPACT_REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPACT_REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The store's revision."""
-    compact_revision: builtins.int
+    compact_revision: _builtins.int
     """The oldest revision that can be read; 0 before the first compaction."""
-    @property
-    def retention(self) -> global___Retention:
+    @_builtins.property
+    def retention(self) -> Global___Retention:
         """The retention."""
 
     def __init__(
         self,
         *,
-        retention: global___Retention | None = ...,
-        revision: builtins.int = ...,
-        compact_revision: builtins.int = ...,
+        retention: Global___Retention | None = ...,
+        revision: _builtins.int = ...,
+        compact_revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["compact_revision", b"compact_revision", "retention", b"retention", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact_revision", b"compact_revision", "retention", b"retention", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRetentionResponse = GetRetentionResponse
+Global___GetRetentionResponse: _TypeAlias = GetRetentionResponse  # noqa: Y015
 
-@typing.final
-class WriteLimits(google.protobuf.message.Message):
+@_typing.final
+class WriteLimits(_message.Message):
     """How much one deletion or transaction may count, compare, write or delete, and one lease may hold."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    OPERATIONS_FIELD_NUMBER: builtins.int
-    keys: builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    keys: _builtins.int
     """The number of keys, from 1,024 to 16,777,216. A new cluster has 1,048,576."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The bytes of these keys, and of the values that are read, from 4 MiB to 4 GiB. A new cluster has
     256 MiB.
     """
-    operations: builtins.int
+    operations: _builtins.int
     """The length of each list of a transaction, from 128 to 2,048. A new cluster has 128."""
     def __init__(
         self,
         *,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
-        operations: builtins.int = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        operations: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WriteLimits = WriteLimits
+Global___WriteLimits: _TypeAlias = WriteLimits  # noqa: Y015
 
-@typing.final
-class SetWriteLimitsRequest(google.protobuf.message.Message):
+@_typing.final
+class SetWriteLimitsRequest(_message.Message):
     """Changes the limits of writes. Larger leases keep their keys."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    OPERATIONS_FIELD_NUMBER: builtins.int
-    keys: builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    keys: _builtins.int
     """The new number of keys; 0 keeps it."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The new number of bytes; 0 keeps it."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
-    operations: builtins.int
+    operations: _builtins.int
     """The new number of operations; 0 keeps it."""
     def __init__(
         self,
         *,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
-        request_id: builtins.str = ...,
-        operations: builtins.int = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        operations: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "keys", b"keys", "operations", b"operations", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetWriteLimitsRequest = SetWriteLimitsRequest
+Global___SetWriteLimitsRequest: _TypeAlias = SetWriteLimitsRequest  # noqa: Y015
 
-@typing.final
-class SetWriteLimitsResponse(google.protobuf.message.Message):
+@_typing.final
+class SetWriteLimitsResponse(_message.Message):
     """The response to a SetWriteLimitsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMITS_FIELD_NUMBER: builtins.int
-    @property
-    def limits(self) -> global___WriteLimits:
+    LIMITS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def limits(self) -> Global___WriteLimits:
         """The limits afterwards."""
 
     def __init__(
         self,
         *,
-        limits: global___WriteLimits | None = ...,
+        limits: Global___WriteLimits | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["limits", b"limits"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetWriteLimitsResponse = SetWriteLimitsResponse
+Global___SetWriteLimitsResponse: _TypeAlias = SetWriteLimitsResponse  # noqa: Y015
 
-@typing.final
-class GetWriteLimitsRequest(google.protobuf.message.Message):
+@_typing.final
+class GetWriteLimitsRequest(_message.Message):
     """Requests the limits of writes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STALE_FIELD_NUMBER: builtins.int
-    stale: builtins.bool
+    STALE_FIELD_NUMBER: _builtins.int
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in RangeRequest."""
     def __init__(
         self,
         *,
-        stale: builtins.bool = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetWriteLimitsRequest = GetWriteLimitsRequest
+Global___GetWriteLimitsRequest: _TypeAlias = GetWriteLimitsRequest  # noqa: Y015
 
-@typing.final
-class GetWriteLimitsResponse(google.protobuf.message.Message):
+@_typing.final
+class GetWriteLimitsResponse(_message.Message):
     """The response to a GetWriteLimitsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMITS_FIELD_NUMBER: builtins.int
-    @property
-    def limits(self) -> global___WriteLimits:
+    LIMITS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def limits(self) -> Global___WriteLimits:
         """The limits."""
 
     def __init__(
         self,
         *,
-        limits: global___WriteLimits | None = ...,
+        limits: Global___WriteLimits | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["limits", b"limits"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetWriteLimitsResponse = GetWriteLimitsResponse
+Global___GetWriteLimitsResponse: _TypeAlias = GetWriteLimitsResponse  # noqa: Y015
 
-@typing.final
-class SkipRevisionsRequest(google.protobuf.message.Message):
+@_typing.final
+class SkipRevisionsRequest(_message.Message):
     """Raises the revision."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The new revision, at most 2^62. Nothing changes unless it is above the store's."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in PutRequest."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        request_id: builtins.str = ...,
+        revision: _builtins.int = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SkipRevisionsRequest = SkipRevisionsRequest
+Global___SkipRevisionsRequest: _TypeAlias = SkipRevisionsRequest  # noqa: Y015
 
-@typing.final
-class SkipRevisionsResponse(google.protobuf.message.Message):
+@_typing.final
+class SkipRevisionsResponse(_message.Message):
     """The response to a SkipRevisionsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The store's revision afterwards."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SkipRevisionsResponse = SkipRevisionsResponse
+Global___SkipRevisionsResponse: _TypeAlias = SkipRevisionsResponse  # noqa: Y015

@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import kv_pb2 as quorate_dot_kv_dot_v1_dot_kv__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/kv/v1/kv_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/kv/v1/kv_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class KvServiceStub(object):
+class KvServiceStub:
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     elections, instances, documents and members have another one, the coordination revision.
@@ -99,7 +99,7 @@ class KvServiceStub(object):
                 _registered_method=True)
 
 
-class KvServiceServicer(object):
+class KvServiceServicer:
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     elections, instances, documents and members have another one, the coordination revision.
@@ -278,7 +278,7 @@ def add_KvServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class KvService(object):
+class KvService:
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     elections, instances, documents and members have another one, the coordination revision.

@@ -3,19 +3,28 @@
 isort:skip_file
 A key-value store with revisions, history and watches."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.kv_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import kv_pb2 as _kv_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class KvServiceStub:
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
@@ -23,25 +32,17 @@ class KvServiceStub:
     elections, instances, documents and members have another one, the coordination revision.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Range: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.RangeRequest,
-        quorate.generated.kv_pb2.RangeResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> KvServiceAsyncStub: ...
+    Range: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RangeRequest, _kv_pb2.RangeResponse]
     """Reads one key or a range of keys, at the newest or an earlier revision.
     OUT_OF_RANGE if the revision was compacted or does not exist yet.
     """
-
-    Put: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.PutRequest,
-        quorate.generated.kv_pb2.PutResponse,
-    ]
+    Put: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]
     """Writes one key. FAILED_PRECONDITION if `require_lock` is not held."""
-
-    PutStream: grpc.StreamStreamMultiCallable[
-        quorate.generated.kv_pb2.PutStreamRequest,
-        quorate.generated.kv_pb2.PutStreamResponse,
-    ]
+    PutStream: _grpc.StreamStreamMultiCallable[_kv_pb2.PutStreamRequest, _kv_pb2.PutStreamResponse]
     """Writes many keys over one stream. The puts are applied in order, each at most once, and each is
     durable and applied before it is acknowledged. The server batches waiting puts, so one put per
     message is fast too.
@@ -53,98 +54,53 @@ class KvServiceStub:
     missing or the stream is unknown: the cluster remembers the 10,000 most recently used streams,
     and another 10,000 of those with only one batch of puts.
     """
-
-    DeleteRange: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.DeleteRangeRequest,
-        quorate.generated.kv_pb2.DeleteRangeResponse,
-    ]
+    DeleteRange: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteRangeRequest, _kv_pb2.DeleteRangeResponse]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
     INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
     The response may have up to 4 GiB, as that to a whole range.
     """
-
-    Txn: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.TxnRequest,
-        quorate.generated.kv_pb2.TxnResponse,
-    ]
+    Txn: _grpc.UnaryUnaryMultiCallable[_kv_pb2.TxnRequest, _kv_pb2.TxnResponse]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
     INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
     these cases. The response has the limits of that to a deletion.
     """
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        quorate.generated.kv_pb2.WatchRequest,
-        quorate.generated.kv_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]
     """Streams the changes of a key or range: first those since `start_revision`, then new ones.
     Slow readers are served from history and never slow down writers.
     """
-
-    Compact: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.CompactRequest,
-        quorate.generated.kv_pb2.CompactResponse,
-    ]
+    Compact: _grpc.UnaryUnaryMultiCallable[_kv_pb2.CompactRequest, _kv_pb2.CompactResponse]
     """Discards the history of keys up to a revision. The newest version of each existing key is kept.
     OUT_OF_RANGE if the revision is already compacted or does not exist yet.
     """
-
-    SetRetention: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SetRetentionRequest,
-        quorate.generated.kv_pb2.SetRetentionResponse,
-    ]
+    SetRetention: _grpc.UnaryUnaryMultiCallable[_kv_pb2.SetRetentionRequest, _kv_pb2.SetRetentionResponse]
     """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
-
-    GetRetention: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.GetRetentionRequest,
-        quorate.generated.kv_pb2.GetRetentionResponse,
-    ]
+    GetRetention: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetRetentionRequest, _kv_pb2.GetRetentionResponse]
     """Returns that setting, and how much history there is."""
-
-    SetWriteLimits: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SetWriteLimitsRequest,
-        quorate.generated.kv_pb2.SetWriteLimitsResponse,
-    ]
+    SetWriteLimits: _grpc.UnaryUnaryMultiCallable[_kv_pb2.SetWriteLimitsRequest, _kv_pb2.SetWriteLimitsResponse]
     """Sets how much one deletion, transaction or lease may cover."""
-
-    GetWriteLimits: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.GetWriteLimitsRequest,
-        quorate.generated.kv_pb2.GetWriteLimitsResponse,
-    ]
+    GetWriteLimits: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetWriteLimitsRequest, _kv_pb2.GetWriteLimitsResponse]
     """Returns that setting."""
-
-    SkipRevisions: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SkipRevisionsRequest,
-        quorate.generated.kv_pb2.SkipRevisionsResponse,
-    ]
+    SkipRevisions: _grpc.UnaryUnaryMultiCallable[_kv_pb2.SkipRevisionsRequest, _kv_pb2.SkipRevisionsResponse]
     """Raises the revision without changing a key, and discards all history, so that revisions stay
     above those of a store that this one replaces. Watches of keys end as compacted.
     """
 
-class KvServiceAsyncStub:
+@_typing.type_check_only
+class KvServiceAsyncStub(KvServiceStub):
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     elections, instances, documents and members have another one, the coordination revision.
     """
 
-    Range: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.RangeRequest,
-        quorate.generated.kv_pb2.RangeResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Range: _aio.UnaryUnaryMultiCallable[_kv_pb2.RangeRequest, _kv_pb2.RangeResponse]  # type: ignore[assignment]
     """Reads one key or a range of keys, at the newest or an earlier revision.
     OUT_OF_RANGE if the revision was compacted or does not exist yet.
     """
-
-    Put: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.PutRequest,
-        quorate.generated.kv_pb2.PutResponse,
-    ]
+    Put: _aio.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]  # type: ignore[assignment]
     """Writes one key. FAILED_PRECONDITION if `require_lock` is not held."""
-
-    PutStream: grpc.aio.StreamStreamMultiCallable[
-        quorate.generated.kv_pb2.PutStreamRequest,
-        quorate.generated.kv_pb2.PutStreamResponse,
-    ]
+    PutStream: _aio.StreamStreamMultiCallable[_kv_pb2.PutStreamRequest, _kv_pb2.PutStreamResponse]  # type: ignore[assignment]
     """Writes many keys over one stream. The puts are applied in order, each at most once, and each is
     durable and applied before it is acknowledged. The server batches waiting puts, so one put per
     message is fast too.
@@ -156,104 +112,68 @@ class KvServiceAsyncStub:
     missing or the stream is unknown: the cluster remembers the 10,000 most recently used streams,
     and another 10,000 of those with only one batch of puts.
     """
-
-    DeleteRange: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.DeleteRangeRequest,
-        quorate.generated.kv_pb2.DeleteRangeResponse,
-    ]
+    DeleteRange: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteRangeRequest, _kv_pb2.DeleteRangeResponse]  # type: ignore[assignment]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
     INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
     The response may have up to 4 GiB, as that to a whole range.
     """
-
-    Txn: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.TxnRequest,
-        quorate.generated.kv_pb2.TxnResponse,
-    ]
+    Txn: _aio.UnaryUnaryMultiCallable[_kv_pb2.TxnRequest, _kv_pb2.TxnResponse]  # type: ignore[assignment]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
     INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
     these cases. The response has the limits of that to a deletion.
     """
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.kv_pb2.WatchRequest,
-        quorate.generated.kv_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams the changes of a key or range: first those since `start_revision`, then new ones.
     Slow readers are served from history and never slow down writers.
     """
-
-    Compact: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.CompactRequest,
-        quorate.generated.kv_pb2.CompactResponse,
-    ]
+    Compact: _aio.UnaryUnaryMultiCallable[_kv_pb2.CompactRequest, _kv_pb2.CompactResponse]  # type: ignore[assignment]
     """Discards the history of keys up to a revision. The newest version of each existing key is kept.
     OUT_OF_RANGE if the revision is already compacted or does not exist yet.
     """
-
-    SetRetention: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SetRetentionRequest,
-        quorate.generated.kv_pb2.SetRetentionResponse,
-    ]
+    SetRetention: _aio.UnaryUnaryMultiCallable[_kv_pb2.SetRetentionRequest, _kv_pb2.SetRetentionResponse]  # type: ignore[assignment]
     """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
-
-    GetRetention: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.GetRetentionRequest,
-        quorate.generated.kv_pb2.GetRetentionResponse,
-    ]
+    GetRetention: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetRetentionRequest, _kv_pb2.GetRetentionResponse]  # type: ignore[assignment]
     """Returns that setting, and how much history there is."""
-
-    SetWriteLimits: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SetWriteLimitsRequest,
-        quorate.generated.kv_pb2.SetWriteLimitsResponse,
-    ]
+    SetWriteLimits: _aio.UnaryUnaryMultiCallable[_kv_pb2.SetWriteLimitsRequest, _kv_pb2.SetWriteLimitsResponse]  # type: ignore[assignment]
     """Sets how much one deletion, transaction or lease may cover."""
-
-    GetWriteLimits: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.GetWriteLimitsRequest,
-        quorate.generated.kv_pb2.GetWriteLimitsResponse,
-    ]
+    GetWriteLimits: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetWriteLimitsRequest, _kv_pb2.GetWriteLimitsResponse]  # type: ignore[assignment]
     """Returns that setting."""
-
-    SkipRevisions: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.kv_pb2.SkipRevisionsRequest,
-        quorate.generated.kv_pb2.SkipRevisionsResponse,
-    ]
+    SkipRevisions: _aio.UnaryUnaryMultiCallable[_kv_pb2.SkipRevisionsRequest, _kv_pb2.SkipRevisionsResponse]  # type: ignore[assignment]
     """Raises the revision without changing a key, and discards all history, so that revisions stay
     above those of a store that this one replaces. Watches of keys end as compacted.
     """
 
-class KvServiceServicer(metaclass=abc.ABCMeta):
+class KvServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
     elections, instances, documents and members have another one, the coordination revision.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Range(
         self,
-        request: quorate.generated.kv_pb2.RangeRequest,
+        request: _kv_pb2.RangeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.RangeResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.RangeResponse]]:
+    ) -> _typing.Union[_kv_pb2.RangeResponse, _abc.Awaitable[_kv_pb2.RangeResponse]]:
         """Reads one key or a range of keys, at the newest or an earlier revision.
         OUT_OF_RANGE if the revision was compacted or does not exist yet.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Put(
         self,
-        request: quorate.generated.kv_pb2.PutRequest,
+        request: _kv_pb2.PutRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.PutResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.PutResponse]]:
+    ) -> _typing.Union[_kv_pb2.PutResponse, _abc.Awaitable[_kv_pb2.PutResponse]]:
         """Writes one key. FAILED_PRECONDITION if `require_lock` is not held."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PutStream(
         self,
-        request_iterator: _MaybeAsyncIterator[quorate.generated.kv_pb2.PutStreamRequest],
+        request_iterator: _MaybeAsyncIterator[_kv_pb2.PutStreamRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.kv_pb2.PutStreamResponse], collections.abc.AsyncIterator[quorate.generated.kv_pb2.PutStreamResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.PutStreamResponse], _abc.AsyncIterator[_kv_pb2.PutStreamResponse]]:
         """Writes many keys over one stream. The puts are applied in order, each at most once, and each is
         durable and applied before it is acknowledged. The server batches waiting puts, so one put per
         message is fast too.
@@ -266,89 +186,89 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         and another 10,000 of those with only one batch of puts.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteRange(
         self,
-        request: quorate.generated.kv_pb2.DeleteRangeRequest,
+        request: _kv_pb2.DeleteRangeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.DeleteRangeResponse]]:
+    ) -> _typing.Union[_kv_pb2.DeleteRangeResponse, _abc.Awaitable[_kv_pb2.DeleteRangeResponse]]:
         """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
         INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
         The response may have up to 4 GiB, as that to a whole range.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Txn(
         self,
-        request: quorate.generated.kv_pb2.TxnRequest,
+        request: _kv_pb2.TxnRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.TxnResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.TxnResponse]]:
+    ) -> _typing.Union[_kv_pb2.TxnResponse, _abc.Awaitable[_kv_pb2.TxnResponse]]:
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
         revision. INVALID_ARGUMENT if it writes a key twice or has too many operations.
         INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
         these cases. The response has the limits of that to a deletion.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: quorate.generated.kv_pb2.WatchRequest,
+        request: _kv_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.kv_pb2.WatchResponse], collections.abc.AsyncIterator[quorate.generated.kv_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.WatchResponse], _abc.AsyncIterator[_kv_pb2.WatchResponse]]:
         """Streams the changes of a key or range: first those since `start_revision`, then new ones.
         Slow readers are served from history and never slow down writers.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Compact(
         self,
-        request: quorate.generated.kv_pb2.CompactRequest,
+        request: _kv_pb2.CompactRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.CompactResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.CompactResponse]]:
+    ) -> _typing.Union[_kv_pb2.CompactResponse, _abc.Awaitable[_kv_pb2.CompactResponse]]:
         """Discards the history of keys up to a revision. The newest version of each existing key is kept.
         OUT_OF_RANGE if the revision is already compacted or does not exist yet.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetRetention(
         self,
-        request: quorate.generated.kv_pb2.SetRetentionRequest,
+        request: _kv_pb2.SetRetentionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.SetRetentionResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SetRetentionResponse]]:
+    ) -> _typing.Union[_kv_pb2.SetRetentionResponse, _abc.Awaitable[_kv_pb2.SetRetentionResponse]]:
         """Sets how much history of keys the cluster keeps. A new cluster keeps up to 1 GiB."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetRetention(
         self,
-        request: quorate.generated.kv_pb2.GetRetentionRequest,
+        request: _kv_pb2.GetRetentionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.GetRetentionResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.GetRetentionResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetRetentionResponse, _abc.Awaitable[_kv_pb2.GetRetentionResponse]]:
         """Returns that setting, and how much history there is."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetWriteLimits(
         self,
-        request: quorate.generated.kv_pb2.SetWriteLimitsRequest,
+        request: _kv_pb2.SetWriteLimitsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.SetWriteLimitsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SetWriteLimitsResponse]]:
+    ) -> _typing.Union[_kv_pb2.SetWriteLimitsResponse, _abc.Awaitable[_kv_pb2.SetWriteLimitsResponse]]:
         """Sets how much one deletion, transaction or lease may cover."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetWriteLimits(
         self,
-        request: quorate.generated.kv_pb2.GetWriteLimitsRequest,
+        request: _kv_pb2.GetWriteLimitsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.GetWriteLimitsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.GetWriteLimitsResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetWriteLimitsResponse, _abc.Awaitable[_kv_pb2.GetWriteLimitsResponse]]:
         """Returns that setting."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SkipRevisions(
         self,
-        request: quorate.generated.kv_pb2.SkipRevisionsRequest,
+        request: _kv_pb2.SkipRevisionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.kv_pb2.SkipRevisionsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SkipRevisionsResponse]]:
+    ) -> _typing.Union[_kv_pb2.SkipRevisionsResponse, _abc.Awaitable[_kv_pb2.SkipRevisionsResponse]]:
         """Raises the revision without changing a key, and discards all history, so that revisions stay
         above those of a store that this one replaces. Watches of keys end as compacted.
         """
 
-def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

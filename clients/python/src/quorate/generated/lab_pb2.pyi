@@ -3,29 +3,29 @@
 isort:skip_file
 Fault injection, only on nodes that were started with `--lab`."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Direction:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _DirectionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Direction.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _DirectionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Direction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     DIRECTION_UNSPECIFIED: _Direction.ValueType  # 0
     """Not valid."""
     DIRECTION_TO_PEER: _Direction.ValueType  # 1
@@ -42,14 +42,14 @@ DIRECTION_TO_PEER: Direction.ValueType  # 1
 """From the node to the peer."""
 DIRECTION_FROM_PEER: Direction.ValueType  # 2
 """From the peer to the node."""
-global___Direction = Direction
+Global___Direction: _TypeAlias = Direction  # noqa: Y015
 
 class _MessageKind:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MessageKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MessageKind.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MessageKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MessageKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MESSAGE_KIND_UNSPECIFIED: _MessageKind.ValueType  # 0
     """Not valid."""
     MESSAGE_KIND_CONTROL: _MessageKind.ValueType  # 1
@@ -110,155 +110,170 @@ MESSAGE_KIND_SNAPSHOT: MessageKind.ValueType  # 11
 """Snapshot chunks."""
 MESSAGE_KIND_SNAPSHOT_ANSWER: MessageKind.ValueType  # 12
 """Responses to them."""
-global___MessageKind = MessageKind
+Global___MessageKind: _TypeAlias = MessageKind  # noqa: Y015
 
-@typing.final
-class LinkFault(google.protobuf.message.Message):
+@_typing.final
+class LinkFault(_message.Message):
     """A fault in one direction between two nodes. Probabilities apply to each message independently."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PEER_ID_FIELD_NUMBER: builtins.int
-    DIRECTION_FIELD_NUMBER: builtins.int
-    KINDS_FIELD_NUMBER: builtins.int
-    DROP_FIELD_NUMBER: builtins.int
-    DELAY_FIELD_NUMBER: builtins.int
-    JITTER_FIELD_NUMBER: builtins.int
-    DUPLICATE_FIELD_NUMBER: builtins.int
-    REORDER_FIELD_NUMBER: builtins.int
-    CUT_FIELD_NUMBER: builtins.int
-    SEED_FIELD_NUMBER: builtins.int
-    peer_id: builtins.int
+    PEER_ID_FIELD_NUMBER: _builtins.int
+    DIRECTION_FIELD_NUMBER: _builtins.int
+    KINDS_FIELD_NUMBER: _builtins.int
+    DROP_FIELD_NUMBER: _builtins.int
+    DELAY_FIELD_NUMBER: _builtins.int
+    JITTER_FIELD_NUMBER: _builtins.int
+    DUPLICATE_FIELD_NUMBER: _builtins.int
+    REORDER_FIELD_NUMBER: _builtins.int
+    CUT_FIELD_NUMBER: _builtins.int
+    SEED_FIELD_NUMBER: _builtins.int
+    peer_id: _builtins.int
     """The peer; at least 1 and not the answering node itself."""
-    direction: global___Direction.ValueType
+    direction: Global___Direction.ValueType
     """The direction."""
-    drop: builtins.float
+    drop: _builtins.float
     """The probability that a message is dropped, from 0 to 1."""
-    duplicate: builtins.float
+    duplicate: _builtins.float
     """The probability that a message is delivered a second time, up to 50 ms later, from 0 to 1. Only
     affects Raft messages, not control messages, forwards, snapshots or the responses to those.
     """
-    reorder: builtins.float
+    reorder: _builtins.float
     """The probability that a message is held back for up to 50 ms so that later ones overtake it,
     from 0 to 1. Only affects Raft messages.
     """
-    cut: builtins.bool
+    cut: _builtins.bool
     """Whether to close connections and reject new ones: to the peer, those that this node opens;
     from the peer, those that the peer opens. All messages in this direction are lost. Cannot be
     combined with other effects. Without it, connections stay open, and lost messages disappear
     silently.
     """
-    seed: builtins.int
+    seed: _builtins.int
     """The random seed: the same seed and sequence of messages give the same result."""
-    @property
-    def kinds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___MessageKind.ValueType]:
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[Global___MessageKind.ValueType]:
         """The affected kinds; empty for all."""
 
-    @property
-    def delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def delay(self) -> _duration_pb2.Duration:
         """The delay added to each message; at most 60 s."""
 
-    @property
-    def jitter(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def jitter(self) -> _duration_pb2.Duration:
         """The maximum of a uniformly distributed random delay on top of it; at most 60 s. Order is kept."""
 
     def __init__(
         self,
         *,
-        peer_id: builtins.int = ...,
-        direction: global___Direction.ValueType = ...,
-        kinds: collections.abc.Iterable[global___MessageKind.ValueType] | None = ...,
-        drop: builtins.float = ...,
-        delay: google.protobuf.duration_pb2.Duration | None = ...,
-        jitter: google.protobuf.duration_pb2.Duration | None = ...,
-        duplicate: builtins.float = ...,
-        reorder: builtins.float = ...,
-        cut: builtins.bool = ...,
-        seed: builtins.int = ...,
+        peer_id: _builtins.int = ...,
+        direction: Global___Direction.ValueType = ...,
+        kinds: _abc.Iterable[Global___MessageKind.ValueType] | None = ...,
+        drop: _builtins.float = ...,
+        delay: _duration_pb2.Duration | None = ...,
+        jitter: _duration_pb2.Duration | None = ...,
+        duplicate: _builtins.float = ...,
+        reorder: _builtins.float = ...,
+        cut: _builtins.bool = ...,
+        seed: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["delay", b"delay", "jitter", b"jitter"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cut", b"cut", "delay", b"delay", "direction", b"direction", "drop", b"drop", "duplicate", b"duplicate", "jitter", b"jitter", "kinds", b"kinds", "peer_id", b"peer_id", "reorder", b"reorder", "seed", b"seed"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay", "jitter", b"jitter"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut", b"cut", "delay", b"delay", "direction", b"direction", "drop", b"drop", "duplicate", b"duplicate", "jitter", b"jitter", "kinds", b"kinds", "peer_id", b"peer_id", "reorder", b"reorder", "seed", b"seed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LinkFault = LinkFault
+Global___LinkFault: _TypeAlias = LinkFault  # noqa: Y015
 
-@typing.final
-class AddLinkFaultRequest(google.protobuf.message.Message):
+@_typing.final
+class AddLinkFaultRequest(_message.Message):
     """Requests a new fault."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    @property
-    def fault(self) -> global___LinkFault:
+    FAULT_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def fault(self) -> Global___LinkFault:
         """The fault."""
 
-    @property
-    def lease(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lease(self) -> _duration_pb2.Duration:
         """The duration of the fault: 1 ms to 10 min."""
 
     def __init__(
         self,
         *,
-        fault: global___LinkFault | None = ...,
-        lease: google.protobuf.duration_pb2.Duration | None = ...,
+        fault: Global___LinkFault | None = ...,
+        lease: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["fault", b"fault", "lease", b"lease"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fault", b"fault", "lease", b"lease"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "lease", b"lease"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "lease", b"lease"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddLinkFaultRequest = AddLinkFaultRequest
+Global___AddLinkFaultRequest: _TypeAlias = AddLinkFaultRequest  # noqa: Y015
 
-@typing.final
-class AddLinkFaultResponse(google.protobuf.message.Message):
+@_typing.final
+class AddLinkFaultResponse(_message.Message):
     """The response to an AddLinkFaultRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    FAULT_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    FAULT_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    fault_id: builtins.int
+    fault_id: _builtins.int
     """The fault's number at this node."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        fault_id: builtins.int = ...,
+        node_id: _builtins.int = ...,
+        fault_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fault_id", b"fault_id", "node_id", b"node_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_id", b"fault_id", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddLinkFaultResponse = AddLinkFaultResponse
+Global___AddLinkFaultResponse: _TypeAlias = AddLinkFaultResponse  # noqa: Y015
 
-@typing.final
-class ListLinkFaultsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListLinkFaultsRequest(_message.Message):
     """Requests a list of faults."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListLinkFaultsRequest = ListLinkFaultsRequest
+Global___ListLinkFaultsRequest: _TypeAlias = ListLinkFaultsRequest  # noqa: Y015
 
-@typing.final
-class ListLinkFaultsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListLinkFaultsResponse(_message.Message):
     """The response to a ListLinkFaultsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    FAULTS_FIELD_NUMBER: builtins.int
-    COUNTS_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    FAULTS_FIELD_NUMBER: _builtins.int
+    COUNTS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    @property
-    def faults(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ActiveLinkFault]:
+    @_builtins.property
+    def faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ActiveLinkFault]:
         """The active faults, ordered by number."""
 
-    @property
-    def counts(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LinkFaultCount]:
+    @_builtins.property
+    def counts(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkFaultCount]:
         """The effects of all faults since the node started, including ended ones: one row per direction
         and kind of message that was affected.
         """
@@ -266,283 +281,324 @@ class ListLinkFaultsResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        faults: collections.abc.Iterable[global___ActiveLinkFault] | None = ...,
-        counts: collections.abc.Iterable[global___LinkFaultCount] | None = ...,
+        node_id: _builtins.int = ...,
+        faults: _abc.Iterable[Global___ActiveLinkFault] | None = ...,
+        counts: _abc.Iterable[Global___LinkFaultCount] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["counts", b"counts", "faults", b"faults", "node_id", b"node_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "faults", b"faults", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListLinkFaultsResponse = ListLinkFaultsResponse
+Global___ListLinkFaultsResponse: _TypeAlias = ListLinkFaultsResponse  # noqa: Y015
 
-@typing.final
-class ActiveLinkFault(google.protobuf.message.Message):
+@_typing.final
+class ActiveLinkFault(_message.Message):
     """An active fault."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_ID_FIELD_NUMBER: builtins.int
-    FAULT_FIELD_NUMBER: builtins.int
-    REMAINING_FIELD_NUMBER: builtins.int
-    fault_id: builtins.int
+    FAULT_ID_FIELD_NUMBER: _builtins.int
+    FAULT_FIELD_NUMBER: _builtins.int
+    REMAINING_FIELD_NUMBER: _builtins.int
+    fault_id: _builtins.int
     """Its number at this node."""
-    @property
-    def fault(self) -> global___LinkFault:
+    @_builtins.property
+    def fault(self) -> Global___LinkFault:
         """The fault."""
 
-    @property
-    def remaining(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def remaining(self) -> _duration_pb2.Duration:
         """The time until it ends."""
 
     def __init__(
         self,
         *,
-        fault_id: builtins.int = ...,
-        fault: global___LinkFault | None = ...,
-        remaining: google.protobuf.duration_pb2.Duration | None = ...,
+        fault_id: _builtins.int = ...,
+        fault: Global___LinkFault | None = ...,
+        remaining: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["fault", b"fault", "remaining", b"remaining"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fault", b"fault", "fault_id", b"fault_id", "remaining", b"remaining"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "remaining", b"remaining"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "fault_id", b"fault_id", "remaining", b"remaining"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ActiveLinkFault = ActiveLinkFault
+Global___ActiveLinkFault: _TypeAlias = ActiveLinkFault  # noqa: Y015
 
-@typing.final
-class LinkFaultCount(google.protobuf.message.Message):
+@_typing.final
+class LinkFaultCount(_message.Message):
     """The effects of faults on one kind of message in one direction. A message can count in several
     fields.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PEER_ID_FIELD_NUMBER: builtins.int
-    DIRECTION_FIELD_NUMBER: builtins.int
-    KIND_FIELD_NUMBER: builtins.int
-    DROPPED_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    DUPLICATED_FIELD_NUMBER: builtins.int
-    REORDERED_FIELD_NUMBER: builtins.int
-    CUT_FIELD_NUMBER: builtins.int
-    peer_id: builtins.int
+    PEER_ID_FIELD_NUMBER: _builtins.int
+    DIRECTION_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    DUPLICATED_FIELD_NUMBER: _builtins.int
+    REORDERED_FIELD_NUMBER: _builtins.int
+    CUT_FIELD_NUMBER: _builtins.int
+    peer_id: _builtins.int
     """The peer."""
-    direction: global___Direction.ValueType
+    direction: Global___Direction.ValueType
     """The direction."""
-    kind: global___MessageKind.ValueType
+    kind: Global___MessageKind.ValueType
     """The kind."""
-    dropped: builtins.int
+    dropped: _builtins.int
     """The number of dropped messages."""
-    delayed: builtins.int
+    delayed: _builtins.int
     """The number of delayed messages."""
-    duplicated: builtins.int
+    duplicated: _builtins.int
     """The number of duplicated messages."""
-    reordered: builtins.int
+    reordered: _builtins.int
     """The number of messages that were held back for reordering."""
-    cut: builtins.int
+    cut: _builtins.int
     """The number of messages rejected by a cut, and of connections that it closed; the latter count
     under `MESSAGE_KIND_CONTROL`.
     """
     def __init__(
         self,
         *,
-        peer_id: builtins.int = ...,
-        direction: global___Direction.ValueType = ...,
-        kind: global___MessageKind.ValueType = ...,
-        dropped: builtins.int = ...,
-        delayed: builtins.int = ...,
-        duplicated: builtins.int = ...,
-        reordered: builtins.int = ...,
-        cut: builtins.int = ...,
+        peer_id: _builtins.int = ...,
+        direction: Global___Direction.ValueType = ...,
+        kind: Global___MessageKind.ValueType = ...,
+        dropped: _builtins.int = ...,
+        delayed: _builtins.int = ...,
+        duplicated: _builtins.int = ...,
+        reordered: _builtins.int = ...,
+        cut: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cut", b"cut", "delayed", b"delayed", "direction", b"direction", "dropped", b"dropped", "duplicated", b"duplicated", "kind", b"kind", "peer_id", b"peer_id", "reordered", b"reordered"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut", b"cut", "delayed", b"delayed", "direction", b"direction", "dropped", b"dropped", "duplicated", b"duplicated", "kind", b"kind", "peer_id", b"peer_id", "reordered", b"reordered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LinkFaultCount = LinkFaultCount
+Global___LinkFaultCount: _TypeAlias = LinkFaultCount  # noqa: Y015
 
-@typing.final
-class ClearLinkFaultsRequest(google.protobuf.message.Message):
+@_typing.final
+class ClearLinkFaultsRequest(_message.Message):
     """Requests the removal of faults."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_IDS_FIELD_NUMBER: builtins.int
-    @property
-    def fault_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    FAULT_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def fault_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The faults' numbers; empty for all. Unknown numbers are ignored."""
 
     def __init__(
         self,
         *,
-        fault_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        fault_ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fault_ids", b"fault_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_ids", b"fault_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClearLinkFaultsRequest = ClearLinkFaultsRequest
+Global___ClearLinkFaultsRequest: _TypeAlias = ClearLinkFaultsRequest  # noqa: Y015
 
-@typing.final
-class ClearLinkFaultsResponse(google.protobuf.message.Message):
+@_typing.final
+class ClearLinkFaultsResponse(_message.Message):
     """The response to a ClearLinkFaultsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    CLEARED_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CLEARED_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    cleared: builtins.int
+    cleared: _builtins.int
     """The number of removed faults."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        cleared: builtins.int = ...,
+        node_id: _builtins.int = ...,
+        cleared: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cleared", b"cleared", "node_id", b"node_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cleared", b"cleared", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClearLinkFaultsResponse = ClearLinkFaultsResponse
+Global___ClearLinkFaultsResponse: _TypeAlias = ClearLinkFaultsResponse  # noqa: Y015
 
-@typing.final
-class NodeFault(google.protobuf.message.Message):
+@_typing.final
+class NodeFault(_message.Message):
     """A fault of a node's disk or clock. The effects of overlapping faults add up."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SYNC_DELAY_MS_FIELD_NUMBER: builtins.int
-    CLOCK_OFFSET_MS_FIELD_NUMBER: builtins.int
-    TAG_FIELD_NUMBER: builtins.int
-    sync_delay_ms: builtins.int
+    SYNC_DELAY_MS_FIELD_NUMBER: _builtins.int
+    CLOCK_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
+    sync_delay_ms: _builtins.int
     """The delay added to each sync of the log, in milliseconds; at most 60,000."""
-    clock_offset_ms: builtins.int
+    clock_offset_ms: _builtins.int
     """The offset of the wall clock, in milliseconds; at most a day in either direction. Timeouts use
     the monotonic clock and are not affected.
     """
-    tag: builtins.int
+    tag: _builtins.int
     """Any number by which the caller recognizes its fault."""
     def __init__(
         self,
         *,
-        sync_delay_ms: builtins.int = ...,
-        clock_offset_ms: builtins.int = ...,
-        tag: builtins.int = ...,
+        sync_delay_ms: _builtins.int = ...,
+        clock_offset_ms: _builtins.int = ...,
+        tag: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["clock_offset_ms", b"clock_offset_ms", "sync_delay_ms", b"sync_delay_ms", "tag", b"tag"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_offset_ms", b"clock_offset_ms", "sync_delay_ms", b"sync_delay_ms", "tag", b"tag"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NodeFault = NodeFault
+Global___NodeFault: _TypeAlias = NodeFault  # noqa: Y015
 
-@typing.final
-class ActiveNodeFault(google.protobuf.message.Message):
+@_typing.final
+class ActiveNodeFault(_message.Message):
     """An active fault of a disk or a clock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_ID_FIELD_NUMBER: builtins.int
-    FAULT_FIELD_NUMBER: builtins.int
-    REMAINING_FIELD_NUMBER: builtins.int
-    fault_id: builtins.int
+    FAULT_ID_FIELD_NUMBER: _builtins.int
+    FAULT_FIELD_NUMBER: _builtins.int
+    REMAINING_FIELD_NUMBER: _builtins.int
+    fault_id: _builtins.int
     """Its number at this node; link faults are numbered separately."""
-    @property
-    def fault(self) -> global___NodeFault:
+    @_builtins.property
+    def fault(self) -> Global___NodeFault:
         """The fault."""
 
-    @property
-    def remaining(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def remaining(self) -> _duration_pb2.Duration:
         """The time until it ends."""
 
     def __init__(
         self,
         *,
-        fault_id: builtins.int = ...,
-        fault: global___NodeFault | None = ...,
-        remaining: google.protobuf.duration_pb2.Duration | None = ...,
+        fault_id: _builtins.int = ...,
+        fault: Global___NodeFault | None = ...,
+        remaining: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["fault", b"fault", "remaining", b"remaining"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fault", b"fault", "fault_id", b"fault_id", "remaining", b"remaining"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "remaining", b"remaining"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "fault_id", b"fault_id", "remaining", b"remaining"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ActiveNodeFault = ActiveNodeFault
+Global___ActiveNodeFault: _TypeAlias = ActiveNodeFault  # noqa: Y015
 
-@typing.final
-class AddNodeFaultRequest(google.protobuf.message.Message):
+@_typing.final
+class AddNodeFaultRequest(_message.Message):
     """Requests a new fault of the disk or the clock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    @property
-    def fault(self) -> global___NodeFault:
+    FAULT_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def fault(self) -> Global___NodeFault:
         """The fault."""
 
-    @property
-    def lease(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lease(self) -> _duration_pb2.Duration:
         """The duration of the fault: 1 ms to 10 min."""
 
     def __init__(
         self,
         *,
-        fault: global___NodeFault | None = ...,
-        lease: google.protobuf.duration_pb2.Duration | None = ...,
+        fault: Global___NodeFault | None = ...,
+        lease: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["fault", b"fault", "lease", b"lease"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fault", b"fault", "lease", b"lease"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "lease", b"lease"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "lease", b"lease"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddNodeFaultRequest = AddNodeFaultRequest
+Global___AddNodeFaultRequest: _TypeAlias = AddNodeFaultRequest  # noqa: Y015
 
-@typing.final
-class AddNodeFaultResponse(google.protobuf.message.Message):
+@_typing.final
+class AddNodeFaultResponse(_message.Message):
     """The response to an AddNodeFaultRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    FAULT_ID_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    FAULT_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    fault_id: builtins.int
+    fault_id: _builtins.int
     """The fault's number at this node."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        fault_id: builtins.int = ...,
+        node_id: _builtins.int = ...,
+        fault_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fault_id", b"fault_id", "node_id", b"node_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_id", b"fault_id", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddNodeFaultResponse = AddNodeFaultResponse
+Global___AddNodeFaultResponse: _TypeAlias = AddNodeFaultResponse  # noqa: Y015
 
-@typing.final
-class ClearNodeFaultsRequest(google.protobuf.message.Message):
+@_typing.final
+class ClearNodeFaultsRequest(_message.Message):
     """Requests the removal of faults of the disk and the clock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAULT_IDS_FIELD_NUMBER: builtins.int
-    @property
-    def fault_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    FAULT_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def fault_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The faults' numbers; empty for all. Unknown numbers are ignored."""
 
     def __init__(
         self,
         *,
-        fault_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        fault_ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fault_ids", b"fault_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault_ids", b"fault_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClearNodeFaultsRequest = ClearNodeFaultsRequest
+Global___ClearNodeFaultsRequest: _TypeAlias = ClearNodeFaultsRequest  # noqa: Y015
 
-@typing.final
-class ClearNodeFaultsResponse(google.protobuf.message.Message):
+@_typing.final
+class ClearNodeFaultsResponse(_message.Message):
     """The response to a ClearNodeFaultsRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_ID_FIELD_NUMBER: builtins.int
-    CLEARED_FIELD_NUMBER: builtins.int
-    node_id: builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CLEARED_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
     """The node that answered."""
-    cleared: builtins.int
+    cleared: _builtins.int
     """The number of removed faults."""
     def __init__(
         self,
         *,
-        node_id: builtins.int = ...,
-        cleared: builtins.int = ...,
+        node_id: _builtins.int = ...,
+        cleared: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cleared", b"cleared", "node_id", b"node_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cleared", b"cleared", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClearNodeFaultsResponse = ClearNodeFaultsResponse
+Global___ClearNodeFaultsResponse: _TypeAlias = ClearNodeFaultsResponse  # noqa: Y015

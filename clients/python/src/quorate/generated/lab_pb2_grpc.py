@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import lab_pb2 as quorate_dot_lab_dot_v1_dot_lab__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/lab/v1/lab_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/lab/v1/lab_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LabServiceStub(object):
+class LabServiceStub:
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     expires, so that nothing stays broken if the client dies. The service itself is not affected by
     faults or by the limits of other calls.
@@ -64,7 +64,7 @@ class LabServiceStub(object):
                 _registered_method=True)
 
 
-class LabServiceServicer(object):
+class LabServiceServicer:
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     expires, so that nothing stays broken if the client dies. The service itself is not affected by
     faults or by the limits of other calls.
@@ -144,7 +144,7 @@ def add_LabServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LabService(object):
+class LabService:
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     expires, so that nothing stays broken if the client dies. The service itself is not affected by
     faults or by the limits of other calls.

@@ -3,19 +3,28 @@
 isort:skip_file
 Fault injection, only on nodes that were started with `--lab`."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.lab_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import lab_pb2 as _lab_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class LabServiceStub:
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
@@ -23,132 +32,99 @@ class LabServiceStub:
     faults or by the limits of other calls.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    AddLinkFault: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.AddLinkFaultRequest,
-        quorate.generated.lab_pb2.AddLinkFaultResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> LabServiceAsyncStub: ...
+    AddLinkFault: _grpc.UnaryUnaryMultiCallable[_lab_pb2.AddLinkFaultRequest, _lab_pb2.AddLinkFaultResponse]
     """Adds a fault. INVALID_ARGUMENT if it has no effect or exceeds a limit; RESOURCE_EXHAUSTED if
     the node already has 256 faults.
     """
-
-    ListLinkFaults: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ListLinkFaultsRequest,
-        quorate.generated.lab_pb2.ListLinkFaultsResponse,
-    ]
+    ListLinkFaults: _grpc.UnaryUnaryMultiCallable[_lab_pb2.ListLinkFaultsRequest, _lab_pb2.ListLinkFaultsResponse]
     """Lists the active faults, and the effects of all faults so far."""
-
-    ClearLinkFaults: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ClearLinkFaultsRequest,
-        quorate.generated.lab_pb2.ClearLinkFaultsResponse,
-    ]
+    ClearLinkFaults: _grpc.UnaryUnaryMultiCallable[_lab_pb2.ClearLinkFaultsRequest, _lab_pb2.ClearLinkFaultsResponse]
     """Removes faults. Delayed messages are delivered now, unless another fault delays them."""
-
-    AddNodeFault: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.AddNodeFaultRequest,
-        quorate.generated.lab_pb2.AddNodeFaultResponse,
-    ]
+    AddNodeFault: _grpc.UnaryUnaryMultiCallable[_lab_pb2.AddNodeFaultRequest, _lab_pb2.AddNodeFaultResponse]
     """Slows the node's disk down or offsets its clock. INVALID_ARGUMENT if the fault has no effect or
     exceeds a limit; RESOURCE_EXHAUSTED if the node already has 64 such faults.
     `ClusterService.Observe` lists the active ones.
     """
-
-    ClearNodeFaults: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ClearNodeFaultsRequest,
-        quorate.generated.lab_pb2.ClearNodeFaultsResponse,
-    ]
+    ClearNodeFaults: _grpc.UnaryUnaryMultiCallable[_lab_pb2.ClearNodeFaultsRequest, _lab_pb2.ClearNodeFaultsResponse]
     """Removes faults of the disk and the clock. A delayed sync continues immediately."""
 
-class LabServiceAsyncStub:
+@_typing.type_check_only
+class LabServiceAsyncStub(LabServiceStub):
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     expires, so that nothing stays broken if the client dies. The service itself is not affected by
     faults or by the limits of other calls.
     """
 
-    AddLinkFault: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.AddLinkFaultRequest,
-        quorate.generated.lab_pb2.AddLinkFaultResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    AddLinkFault: _aio.UnaryUnaryMultiCallable[_lab_pb2.AddLinkFaultRequest, _lab_pb2.AddLinkFaultResponse]  # type: ignore[assignment]
     """Adds a fault. INVALID_ARGUMENT if it has no effect or exceeds a limit; RESOURCE_EXHAUSTED if
     the node already has 256 faults.
     """
-
-    ListLinkFaults: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ListLinkFaultsRequest,
-        quorate.generated.lab_pb2.ListLinkFaultsResponse,
-    ]
+    ListLinkFaults: _aio.UnaryUnaryMultiCallable[_lab_pb2.ListLinkFaultsRequest, _lab_pb2.ListLinkFaultsResponse]  # type: ignore[assignment]
     """Lists the active faults, and the effects of all faults so far."""
-
-    ClearLinkFaults: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ClearLinkFaultsRequest,
-        quorate.generated.lab_pb2.ClearLinkFaultsResponse,
-    ]
+    ClearLinkFaults: _aio.UnaryUnaryMultiCallable[_lab_pb2.ClearLinkFaultsRequest, _lab_pb2.ClearLinkFaultsResponse]  # type: ignore[assignment]
     """Removes faults. Delayed messages are delivered now, unless another fault delays them."""
-
-    AddNodeFault: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.AddNodeFaultRequest,
-        quorate.generated.lab_pb2.AddNodeFaultResponse,
-    ]
+    AddNodeFault: _aio.UnaryUnaryMultiCallable[_lab_pb2.AddNodeFaultRequest, _lab_pb2.AddNodeFaultResponse]  # type: ignore[assignment]
     """Slows the node's disk down or offsets its clock. INVALID_ARGUMENT if the fault has no effect or
     exceeds a limit; RESOURCE_EXHAUSTED if the node already has 64 such faults.
     `ClusterService.Observe` lists the active ones.
     """
-
-    ClearNodeFaults: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lab_pb2.ClearNodeFaultsRequest,
-        quorate.generated.lab_pb2.ClearNodeFaultsResponse,
-    ]
+    ClearNodeFaults: _aio.UnaryUnaryMultiCallable[_lab_pb2.ClearNodeFaultsRequest, _lab_pb2.ClearNodeFaultsResponse]  # type: ignore[assignment]
     """Removes faults of the disk and the clock. A delayed sync continues immediately."""
 
-class LabServiceServicer(metaclass=abc.ABCMeta):
+class LabServiceServicer(metaclass=_abc_1.ABCMeta):
     """Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     expires, so that nothing stays broken if the client dies. The service itself is not affected by
     faults or by the limits of other calls.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AddLinkFault(
         self,
-        request: quorate.generated.lab_pb2.AddLinkFaultRequest,
+        request: _lab_pb2.AddLinkFaultRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lab_pb2.AddLinkFaultResponse, collections.abc.Awaitable[quorate.generated.lab_pb2.AddLinkFaultResponse]]:
+    ) -> _typing.Union[_lab_pb2.AddLinkFaultResponse, _abc.Awaitable[_lab_pb2.AddLinkFaultResponse]]:
         """Adds a fault. INVALID_ARGUMENT if it has no effect or exceeds a limit; RESOURCE_EXHAUSTED if
         the node already has 256 faults.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListLinkFaults(
         self,
-        request: quorate.generated.lab_pb2.ListLinkFaultsRequest,
+        request: _lab_pb2.ListLinkFaultsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lab_pb2.ListLinkFaultsResponse, collections.abc.Awaitable[quorate.generated.lab_pb2.ListLinkFaultsResponse]]:
+    ) -> _typing.Union[_lab_pb2.ListLinkFaultsResponse, _abc.Awaitable[_lab_pb2.ListLinkFaultsResponse]]:
         """Lists the active faults, and the effects of all faults so far."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ClearLinkFaults(
         self,
-        request: quorate.generated.lab_pb2.ClearLinkFaultsRequest,
+        request: _lab_pb2.ClearLinkFaultsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lab_pb2.ClearLinkFaultsResponse, collections.abc.Awaitable[quorate.generated.lab_pb2.ClearLinkFaultsResponse]]:
+    ) -> _typing.Union[_lab_pb2.ClearLinkFaultsResponse, _abc.Awaitable[_lab_pb2.ClearLinkFaultsResponse]]:
         """Removes faults. Delayed messages are delivered now, unless another fault delays them."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AddNodeFault(
         self,
-        request: quorate.generated.lab_pb2.AddNodeFaultRequest,
+        request: _lab_pb2.AddNodeFaultRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lab_pb2.AddNodeFaultResponse, collections.abc.Awaitable[quorate.generated.lab_pb2.AddNodeFaultResponse]]:
+    ) -> _typing.Union[_lab_pb2.AddNodeFaultResponse, _abc.Awaitable[_lab_pb2.AddNodeFaultResponse]]:
         """Slows the node's disk down or offsets its clock. INVALID_ARGUMENT if the fault has no effect or
         exceeds a limit; RESOURCE_EXHAUSTED if the node already has 64 such faults.
         `ClusterService.Observe` lists the active ones.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ClearNodeFaults(
         self,
-        request: quorate.generated.lab_pb2.ClearNodeFaultsRequest,
+        request: _lab_pb2.ClearNodeFaultsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lab_pb2.ClearNodeFaultsResponse, collections.abc.Awaitable[quorate.generated.lab_pb2.ClearNodeFaultsResponse]]:
+    ) -> _typing.Union[_lab_pb2.ClearNodeFaultsResponse, _abc.Awaitable[_lab_pb2.ClearNodeFaultsResponse]]:
         """Removes faults of the disk and the clock. A delayed sync continues immediately."""
 
-def add_LabServiceServicer_to_server(servicer: LabServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_LabServiceServicer_to_server(servicer: LabServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,79 +3,79 @@
 isort:skip_file
 Exclusive locks, shared locks and semaphores with fencing tokens, a FIFO queue of waiters and a TTL."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-@typing.final
-class AcquireRequest(google.protobuf.message.Message):
+@_typing.final
+class AcquireRequest(_message.Message):
     """Requests a lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    WAIT_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    SHARED_FIELD_NUMBER: builtins.int
-    PERMITS_FIELD_NUMBER: builtins.int
-    LOCK_DELAY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    KEEP_PLACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SHARED_FIELD_NUMBER: _builtins.int
+    PERMITS_FIELD_NUMBER: _builtins.int
+    LOCK_DELAY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    KEEP_PLACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name; 1 to 512 bytes."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """Binds the lock to this session; 0 opens a new session for this grant."""
-    owner: builtins.str
+    owner: _builtins.str
     """A human-readable label, at most 256 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID; kv.v1.PutRequest has the details. A retry takes over the position
     in the queue, or gets the same token while the lock is still held with it.
     """
-    shared: builtins.bool
+    shared: _builtins.bool
     """Holds the lock together with other shared holders, up to 1,000; further ones wait. Without
     `shared` and `permits`, the lock is exclusive.
     """
-    permits: builtins.int
+    permits: _builtins.int
     """Takes one permit of a semaphore with this many; 1 to 1,000. All holders and waiters that are
     not exclusive must agree on the number. Not together with `shared`.
     """
-    value: builtins.str
+    value: _builtins.str
     """A text that the holder publishes, such as its address; at most 1,024 bytes."""
-    keep_place: builtins.bool
+    keep_place: _builtins.bool
     """The end of the call, as when a proxy cuts it, revokes neither the place in the queue nor a
     grant. They last as long as their session. Return with the same `request_id`, or leave with
     `acquire_request_id` of Release. A node renews the session while a call waits; without
     `session_id`, it lasts for 7 to 10 s after the call. Needs a UUID in `request_id`.
     """
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The lock expires this long after its last renewal; 1 s to 24 h, default 30 s. Counted from the
         grant. Ignored if `session_id` is set.
         """
 
-    @property
-    def wait(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def wait(self) -> _duration_pb2.Duration:
         """How long to wait in the queue. Absent: as long as the call lasts. 0: try once."""
 
-    @property
-    def lock_delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_delay(self) -> _duration_pb2.Duration:
         """If this grant expires or is broken, it keeps others out for this much longer; 0 (default) to
         60 s. For resources that cannot check tokens. A release has no delay.
         """
@@ -83,44 +83,47 @@ class AcquireRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        wait: google.protobuf.duration_pb2.Duration | None = ...,
-        session_id: builtins.int = ...,
-        owner: builtins.str = ...,
-        request_id: builtins.str = ...,
-        shared: builtins.bool = ...,
-        permits: builtins.int = ...,
-        lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
-        value: builtins.str = ...,
-        keep_place: builtins.bool = ...,
+        name: _builtins.str = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        wait: _duration_pb2.Duration | None = ...,
+        session_id: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        shared: _builtins.bool = ...,
+        permits: _builtins.int = ...,
+        lock_delay: _duration_pb2.Duration | None = ...,
+        value: _builtins.str = ...,
+        keep_place: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "permits", b"permits", "request_id", b"request_id", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value", "wait", b"wait"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock_delay", b"lock_delay", "ttl", b"ttl", "wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_place", b"keep_place", "lock_delay", b"lock_delay", "name", b"name", "owner", b"owner", "permits", b"permits", "request_id", b"request_id", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AcquireRequest = AcquireRequest
+Global___AcquireRequest: _TypeAlias = AcquireRequest  # noqa: Y015
 
-@typing.final
-class AcquireResponse(google.protobuf.message.Message):
+@_typing.final
+class AcquireResponse(_message.Message):
     """A granted lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The fencing token: the coordination revision of the grant. Keys have revisions of their own."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that holds the lock."""
-    revision: builtins.int
+    revision: _builtins.int
     """The coordination revision at the grant."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The effective TTL. Count it from when you sent the request that got this response. If the
         request named a session, count it from that session's last renewal. After a long wait that
         count is too cautious, because at least half of the TTL is left when the node responds: renew
@@ -130,508 +133,564 @@ class AcquireResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        revision: builtins.int = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name", "revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AcquireResponse = AcquireResponse
+Global___AcquireResponse: _TypeAlias = AcquireResponse  # noqa: Y015
 
-@typing.final
-class RenewRequest(google.protobuf.message.Message):
+@_typing.final
+class RenewRequest(_message.Message):
     """Extends a held lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the grant."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewRequest = RenewRequest
+Global___RenewRequest: _TypeAlias = RenewRequest  # noqa: Y015
 
-@typing.final
-class RenewResponse(google.protobuf.message.Message):
+@_typing.final
+class RenewResponse(_message.Message):
     """Confirms a renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the grant, unchanged."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The remaining validity, counted from when the request was sent."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewResponse = RenewResponse
+Global___RenewResponse: _TypeAlias = RenewResponse  # noqa: Y015
 
-@typing.final
-class ReleaseRequest(google.protobuf.message.Message):
+@_typing.final
+class ReleaseRequest(_message.Message):
     """Releases a held lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    ACQUIRE_REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ACQUIRE_REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the grant."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AcquireRequest."""
-    acquire_request_id: builtins.str
+    acquire_request_id: _builtins.str
     """In place of `fencing_token`: withdraws the caller's Acquire with this UUID. That loses its place
     in the queue or its grant, and is refused if it arrives later. Succeeds also if it has neither.
     """
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        request_id: builtins.str = ...,
-        acquire_request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        acquire_request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["acquire_request_id", b"acquire_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acquire_request_id", b"acquire_request_id", "fencing_token", b"fencing_token", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReleaseRequest = ReleaseRequest
+Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
 
-@typing.final
-class ReleaseResponse(google.protobuf.message.Message):
+@_typing.final
+class ReleaseResponse(_message.Message):
     """The response to a ReleaseRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision after the release."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReleaseResponse = ReleaseResponse
+Global___ReleaseResponse: _TypeAlias = ReleaseResponse  # noqa: Y015
 
-@typing.final
-class BreakRequest(google.protobuf.message.Message):
+@_typing.final
+class BreakRequest(_message.Message):
     """Takes a lock from its holders."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    OPERATOR_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    SKIP_DELAY_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    OPERATOR_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SKIP_DELAY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """Breaks only this grant; 0 breaks all current grants."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why, for the nodes' logs; 1 to 256 bytes."""
-    operator: builtins.str
+    operator: _builtins.str
     """The person or program that breaks it, for the nodes' logs; at most 256 bytes. Not verified."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in AcquireRequest."""
-    skip_delay: builtins.bool
+    skip_delay: _builtins.bool
     """Begins no lock delay, and ends those that have begun. Set it only if the holders have stopped."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        reason: builtins.str = ...,
-        operator: builtins.str = ...,
-        request_id: builtins.str = ...,
-        skip_delay: builtins.bool = ...,
+        name: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        operator: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        skip_delay: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "name", b"name", "operator", b"operator", "reason", b"reason", "request_id", b"request_id", "skip_delay", b"skip_delay"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "name", b"name", "operator", b"operator", "reason", b"reason", "request_id", b"request_id", "skip_delay", b"skip_delay"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BreakRequest = BreakRequest
+Global___BreakRequest: _TypeAlias = BreakRequest  # noqa: Y015
 
-@typing.final
-class BreakResponse(google.protobuf.message.Message):
+@_typing.final
+class BreakResponse(_message.Message):
     """The response to a BreakRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FENCING_TOKENS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    LOCK_DELAY_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    FENCING_TOKENS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    LOCK_DELAY_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision after the change."""
-    @property
-    def fencing_tokens(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def fencing_tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The tokens of the broken grants."""
 
-    @property
-    def lock_delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_delay(self) -> _duration_pb2.Duration:
         """The longest lock delay that has begun; absent if none has."""
 
     def __init__(
         self,
         *,
-        fencing_tokens: collections.abc.Iterable[builtins.int] | None = ...,
-        revision: builtins.int = ...,
-        lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
+        fencing_tokens: _abc.Iterable[_builtins.int] | None = ...,
+        revision: _builtins.int = ...,
+        lock_delay: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock_delay", b"lock_delay"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fencing_tokens", b"fencing_tokens", "lock_delay", b"lock_delay", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock_delay", b"lock_delay"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_tokens", b"fencing_tokens", "lock_delay", b"lock_delay", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BreakResponse = BreakResponse
+Global___BreakResponse: _TypeAlias = BreakResponse  # noqa: Y015
 
-@typing.final
-class Holder(google.protobuf.message.Message):
+@_typing.final
+class Holder(_message.Message):
     """A holder of a lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OWNER_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    ACQUIRE_TIME_FIELD_NUMBER: builtins.int
-    SHARED_FIELD_NUMBER: builtins.int
-    PERMITS_FIELD_NUMBER: builtins.int
-    LOCK_DELAY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    OWNER_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    ACQUIRE_TIME_FIELD_NUMBER: _builtins.int
+    SHARED_FIELD_NUMBER: _builtins.int
+    PERMITS_FIELD_NUMBER: _builtins.int
+    LOCK_DELAY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """The label from the holder's request."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of the grant."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that holds the lock."""
-    shared: builtins.bool
+    shared: _builtins.bool
     """Whether it is a shared holder."""
-    permits: builtins.int
+    permits: _builtins.int
     """The size of the semaphore, if it holds a permit."""
-    value: builtins.str
+    value: _builtins.str
     """What the holder has published."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The effective TTL."""
 
-    @property
-    def acquire_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def acquire_time(self) -> _timestamp_pb2.Timestamp:
         """When the lock was granted, according to the clocks of a quorum."""
 
-    @property
-    def lock_delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_delay(self) -> _duration_pb2.Duration:
         """The lock delay from the holder's request; absent if it is 0."""
 
     def __init__(
         self,
         *,
-        owner: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        acquire_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        shared: builtins.bool = ...,
-        permits: builtins.int = ...,
-        lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
-        value: builtins.str = ...,
+        owner: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        acquire_time: _timestamp_pb2.Timestamp | None = ...,
+        shared: _builtins.bool = ...,
+        permits: _builtins.int = ...,
+        lock_delay: _duration_pb2.Duration | None = ...,
+        value: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["acquire_time", b"acquire_time", "lock_delay", b"lock_delay", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["acquire_time", b"acquire_time", "fencing_token", b"fencing_token", "lock_delay", b"lock_delay", "owner", b"owner", "permits", b"permits", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acquire_time", b"acquire_time", "lock_delay", b"lock_delay", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acquire_time", b"acquire_time", "fencing_token", b"fencing_token", "lock_delay", b"lock_delay", "owner", b"owner", "permits", b"permits", "session_id", b"session_id", "shared", b"shared", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Holder = Holder
+Global___Holder: _TypeAlias = Holder  # noqa: Y015
 
-@typing.final
-class DelayedGrant(google.protobuf.message.Message):
+@_typing.final
+class DelayedGrant(_message.Message):
     """A grant that has expired or was broken, and keeps others out until its lock delay ends."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OWNER_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    END_TIME_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    OWNER_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    END_TIME_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """The label of the former holder."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """Its token, which is void."""
-    @property
-    def end_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def end_time(self) -> _timestamp_pb2.Timestamp:
         """When the delay ends, according to the clocks of a quorum."""
 
     def __init__(
         self,
         *,
-        owner: builtins.str = ...,
-        fencing_token: builtins.int = ...,
-        end_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        owner: _builtins.str = ...,
+        fencing_token: _builtins.int = ...,
+        end_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["end_time", b"end_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["end_time", b"end_time", "fencing_token", b"fencing_token", "owner", b"owner"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "fencing_token", b"fencing_token", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DelayedGrant = DelayedGrant
+Global___DelayedGrant: _TypeAlias = DelayedGrant  # noqa: Y015
 
-@typing.final
-class Waiter(google.protobuf.message.Message):
+@_typing.final
+class Waiter(_message.Message):
     """A position in a lock's queue."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OWNER_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    ENQUEUE_TIME_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    SHARED_FIELD_NUMBER: builtins.int
-    PERMITS_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    OWNER_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    ENQUEUE_TIME_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    SHARED_FIELD_NUMBER: _builtins.int
+    PERMITS_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """The label from the waiter's request."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session of the waiter."""
-    position: builtins.int
+    position: _builtins.int
     """Its position in the queue; 1 is next."""
-    shared: builtins.bool
+    shared: _builtins.bool
     """Whether it waits for a shared lock."""
-    permits: builtins.int
+    permits: _builtins.int
     """The size of the semaphore, if it waits for a permit."""
-    @property
-    def enqueue_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def enqueue_time(self) -> _timestamp_pb2.Timestamp:
         """When it entered the queue, according to the clocks of a quorum."""
 
     def __init__(
         self,
         *,
-        owner: builtins.str = ...,
-        session_id: builtins.int = ...,
-        enqueue_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        position: builtins.int = ...,
-        shared: builtins.bool = ...,
-        permits: builtins.int = ...,
+        owner: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        enqueue_time: _timestamp_pb2.Timestamp | None = ...,
+        position: _builtins.int = ...,
+        shared: _builtins.bool = ...,
+        permits: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["enqueue_time", b"enqueue_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["enqueue_time", b"enqueue_time", "owner", b"owner", "permits", b"permits", "position", b"position", "session_id", b"session_id", "shared", b"shared"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["enqueue_time", b"enqueue_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enqueue_time", b"enqueue_time", "owner", b"owner", "permits", b"permits", "position", b"position", "session_id", b"session_id", "shared", b"shared"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Waiter = Waiter
+Global___Waiter: _TypeAlias = Waiter  # noqa: Y015
 
-@typing.final
-class Lock(google.protobuf.message.Message):
+@_typing.final
+class Lock(_message.Message):
     """The state of a lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    HOLDER_FIELD_NUMBER: builtins.int
-    WAITERS_FIELD_NUMBER: builtins.int
-    WAITER_COUNT_FIELD_NUMBER: builtins.int
-    OTHER_HOLDERS_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    GRANT_COUNT_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    WAITERS_FIELD_NUMBER: _builtins.int
+    WAITER_COUNT_FIELD_NUMBER: _builtins.int
+    OTHER_HOLDERS_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    GRANT_COUNT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    waiter_count: builtins.int
+    waiter_count: _builtins.int
     """The total number of waiters."""
-    grant_count: builtins.int
+    grant_count: _builtins.int
     """The number of holders and delayed grants. Watch returns 0."""
-    @property
-    def holder(self) -> global___Holder:
+    @_builtins.property
+    def holder(self) -> Global___Holder:
         """The holder; of several, the oldest. Absent if there is none."""
 
-    @property
-    def waiters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Waiter]:
+    @_builtins.property
+    def waiters(self) -> _containers.RepeatedCompositeFieldContainer[Global___Waiter]:
         """The waiters in queue order; at most 1,000 are listed. List and Watch return none."""
 
-    @property
-    def other_holders(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Holder]:
+    @_builtins.property
+    def other_holders(self) -> _containers.RepeatedCompositeFieldContainer[Global___Holder]:
         """The further holders of a shared lock or semaphore, oldest first. Only Describe returns them."""
 
-    @property
-    def delayed(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___DelayedGrant]:
+    @_builtins.property
+    def delayed(self) -> _containers.RepeatedCompositeFieldContainer[Global___DelayedGrant]:
         """The grants in their lock delay. Only Describe returns them."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        holder: global___Holder | None = ...,
-        waiters: collections.abc.Iterable[global___Waiter] | None = ...,
-        waiter_count: builtins.int = ...,
-        other_holders: collections.abc.Iterable[global___Holder] | None = ...,
-        delayed: collections.abc.Iterable[global___DelayedGrant] | None = ...,
-        grant_count: builtins.int = ...,
+        name: _builtins.str = ...,
+        holder: Global___Holder | None = ...,
+        waiters: _abc.Iterable[Global___Waiter] | None = ...,
+        waiter_count: _builtins.int = ...,
+        other_holders: _abc.Iterable[Global___Holder] | None = ...,
+        delayed: _abc.Iterable[Global___DelayedGrant] | None = ...,
+        grant_count: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["holder", b"holder"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "grant_count", b"grant_count", "holder", b"holder", "name", b"name", "other_holders", b"other_holders", "waiter_count", b"waiter_count", "waiters", b"waiters"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["holder", b"holder"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delayed", b"delayed", "grant_count", b"grant_count", "holder", b"holder", "name", b"name", "other_holders", b"other_holders", "waiter_count", b"waiter_count", "waiters", b"waiters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Lock = Lock
+Global___Lock: _TypeAlias = Lock  # noqa: Y015
 
-@typing.final
-class DescribeRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeRequest(_message.Message):
     """Requests the state of one lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    WAITER_OWNER_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    WAITER_OWNER_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    waiter_owner: builtins.str
+    waiter_owner: _builtins.str
     """Lists only the waiters with this label, from any position of the queue; empty lists all."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stale: builtins.bool = ...,
-        waiter_owner: builtins.str = ...,
+        name: _builtins.str = ...,
+        stale: _builtins.bool = ...,
+        waiter_owner: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "stale", b"stale", "waiter_owner", b"waiter_owner"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale", b"stale", "waiter_owner", b"waiter_owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeRequest = DescribeRequest
+Global___DescribeRequest: _TypeAlias = DescribeRequest  # noqa: Y015
 
-@typing.final
-class DescribeResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeResponse(_message.Message):
     """The response to a DescribeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LOCK_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    @property
-    def lock(self) -> global___Lock:
+    @_builtins.property
+    def lock(self) -> Global___Lock:
         """The lock."""
 
     def __init__(
         self,
         *,
-        lock: global___Lock | None = ...,
-        revision: builtins.int = ...,
+        lock: Global___Lock | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock", b"lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lock", b"lock", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock", b"lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lock", b"lock", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeResponse = DescribeResponse
+Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Requests a list of held locks."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only locks whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of locks to return; default and maximum 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """The response to a ListRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LOCKS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    LOCKS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    revision: builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    @property
-    def locks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Lock]:
+    @_builtins.property
+    def locks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Lock]:
         """The locks, ordered by name."""
 
     def __init__(
         self,
         *,
-        locks: collections.abc.Iterable[global___Lock] | None = ...,
-        next_page_token: builtins.str = ...,
-        revision: builtins.int = ...,
+        locks: _abc.Iterable[Global___Lock] | None = ...,
+        next_page_token: _builtins.str = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["locks", b"locks", "next_page_token", b"next_page_token", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["locks", b"locks", "next_page_token", b"next_page_token", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Subscribes to changes of a lock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The lock's name, or a prefix of names."""
-    prefix: builtins.bool
+    prefix: _builtins.bool
     """Whether `name` is a prefix."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        prefix: builtins.bool = ...,
+        name: _builtins.str = ...,
+        prefix: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class LockEvent(google.protobuf.message.Message):
+@_typing.final
+class LockEvent(_message.Message):
     """A change of a lock's holder."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[LockEvent._Kind.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[LockEvent._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: LockEvent._Kind.ValueType  # 0
         """Never sent."""
         KIND_GRANTED: LockEvent._Kind.ValueType  # 1
@@ -657,59 +716,66 @@ class LockEvent(google.protobuf.message.Message):
     KIND_LEFT: LockEvent.Kind.ValueType  # 3
     """The shared grant or permit with `lock.holder.fencing_token` has ended; others may remain."""
 
-    KIND_FIELD_NUMBER: builtins.int
-    LOCK_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    kind: global___LockEvent.Kind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    kind: Global___LockEvent.Kind.ValueType
     """The kind of change."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of the change."""
-    @property
-    def lock(self) -> global___Lock:
+    @_builtins.property
+    def lock(self) -> Global___Lock:
         """The lock after the change."""
 
     def __init__(
         self,
         *,
-        kind: global___LockEvent.Kind.ValueType = ...,
-        lock: global___Lock | None = ...,
-        revision: builtins.int = ...,
+        kind: Global___LockEvent.Kind.ValueType = ...,
+        lock: Global___Lock | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lock", b"lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["kind", b"kind", "lock", b"lock", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lock", b"lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "lock", b"lock", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LockEvent = LockEvent
+Global___LockEvent: _TypeAlias = LockEvent  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """A batch of changes, or a marker."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """All changes up to this revision have been delivered. The changes of one large revision can span
     several responses; only the last of them has that revision.
     """
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Set each time the stream has caught up with the newest change."""
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Set if this reader was too slow and continues from stored history. No change is lost."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LockEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___LockEvent]:
         """First the currently held locks, then the changes in revision order."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___LockEvent] | None = ...,
-        revision: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
+        events: _abc.Iterable[Global___LockEvent] | None = ...,
+        revision: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015

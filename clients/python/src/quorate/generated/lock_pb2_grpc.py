@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import lock_pb2 as quorate_dot_lock_dot_v1_dot_lock__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/lock/v1/lock_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/lock/v1/lock_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LockServiceStub(object):
+class LockServiceStub:
     """Grants locks in the order of the requests. Each grant has a fencing token that is
     larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
@@ -74,7 +74,7 @@ class LockServiceStub(object):
                 _registered_method=True)
 
 
-class LockServiceServicer(object):
+class LockServiceServicer:
     """Grants locks in the order of the requests. Each grant has a fencing token that is
     larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
@@ -188,7 +188,7 @@ def add_LockServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LockService(object):
+class LockService:
     """Grants locks in the order of the requests. Each grant has a fencing token that is
     larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.

@@ -3,19 +3,28 @@
 isort:skip_file
 Exclusive locks, shared locks and semaphores with fencing tokens, a FIFO queue of waiters and a TTL."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.lock_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import lock_pb2 as _lock_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class LockServiceStub:
     """Grants locks in the order of the requests. Each grant has a fencing token that is
@@ -23,11 +32,11 @@ class LockServiceStub:
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Acquire: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.AcquireRequest,
-        quorate.generated.lock_pb2.AcquireResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> LockServiceAsyncStub: ...
+    Acquire: _grpc.UnaryUnaryMultiCallable[_lock_pb2.AcquireRequest, _lock_pb2.AcquireResponse]
     """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
     the waiter from the queue, unless it has set `keep_place`.
     Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
@@ -39,60 +48,35 @@ class LockServiceStub:
     DEADLINE_EXCEEDED if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the
     lock's holders or waiters have asked for another number of permits.
     """
-
-    Renew: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.RenewRequest,
-        quorate.generated.lock_pb2.RenewResponse,
-    ]
+    Renew: _grpc.UnaryUnaryMultiCallable[_lock_pb2.RenewRequest, _lock_pb2.RenewResponse]
     """Extends a held lock by its TTL, confirmed by a quorum.
     FAILED_PRECONDITION if the lock is not held with this token.
     """
-
-    Release: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.ReleaseRequest,
-        quorate.generated.lock_pb2.ReleaseResponse,
-    ]
+    Release: _grpc.UnaryUnaryMultiCallable[_lock_pb2.ReleaseRequest, _lock_pb2.ReleaseResponse]
     """Releases a held lock and grants it to the next waiter in the same step.
     FAILED_PRECONDITION if the lock is not held with this token.
     """
-
-    Break: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.BreakRequest,
-        quorate.generated.lock_pb2.BreakResponse,
-    ]
+    Break: _grpc.UnaryUnaryMultiCallable[_lock_pb2.BreakRequest, _lock_pb2.BreakResponse]
     """Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
     Lock delays apply unless `skip_delay` is set.
     FAILED_PRECONDITION if the lock has no holder, or not held with the given token.
     """
-
-    Describe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.DescribeRequest,
-        quorate.generated.lock_pb2.DescribeResponse,
-    ]
+    Describe: _grpc.UnaryUnaryMultiCallable[_lock_pb2.DescribeRequest, _lock_pb2.DescribeResponse]
     """Describes one lock: its holders and its waiters. A free lock has no holder."""
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.ListRequest,
-        quorate.generated.lock_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_lock_pb2.ListRequest, _lock_pb2.ListResponse]
     """Lists the held locks."""
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        quorate.generated.lock_pb2.WatchRequest,
-        quorate.generated.lock_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_lock_pb2.WatchRequest, _lock_pb2.WatchResponse]
     """Streams the holder of one lock, or of all locks with a prefix: a snapshot, then each change."""
 
-class LockServiceAsyncStub:
+@_typing.type_check_only
+class LockServiceAsyncStub(LockServiceStub):
     """Grants locks in the order of the requests. Each grant has a fencing token that is
     larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
     """
 
-    Acquire: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.AcquireRequest,
-        quorate.generated.lock_pb2.AcquireResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Acquire: _aio.UnaryUnaryMultiCallable[_lock_pb2.AcquireRequest, _lock_pb2.AcquireResponse]  # type: ignore[assignment]
     """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
     the waiter from the queue, unless it has set `keep_place`.
     Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
@@ -104,62 +88,38 @@ class LockServiceAsyncStub:
     DEADLINE_EXCEEDED if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the
     lock's holders or waiters have asked for another number of permits.
     """
-
-    Renew: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.RenewRequest,
-        quorate.generated.lock_pb2.RenewResponse,
-    ]
+    Renew: _aio.UnaryUnaryMultiCallable[_lock_pb2.RenewRequest, _lock_pb2.RenewResponse]  # type: ignore[assignment]
     """Extends a held lock by its TTL, confirmed by a quorum.
     FAILED_PRECONDITION if the lock is not held with this token.
     """
-
-    Release: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.ReleaseRequest,
-        quorate.generated.lock_pb2.ReleaseResponse,
-    ]
+    Release: _aio.UnaryUnaryMultiCallable[_lock_pb2.ReleaseRequest, _lock_pb2.ReleaseResponse]  # type: ignore[assignment]
     """Releases a held lock and grants it to the next waiter in the same step.
     FAILED_PRECONDITION if the lock is not held with this token.
     """
-
-    Break: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.BreakRequest,
-        quorate.generated.lock_pb2.BreakResponse,
-    ]
+    Break: _aio.UnaryUnaryMultiCallable[_lock_pb2.BreakRequest, _lock_pb2.BreakResponse]  # type: ignore[assignment]
     """Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
     Lock delays apply unless `skip_delay` is set.
     FAILED_PRECONDITION if the lock has no holder, or not held with the given token.
     """
-
-    Describe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.DescribeRequest,
-        quorate.generated.lock_pb2.DescribeResponse,
-    ]
+    Describe: _aio.UnaryUnaryMultiCallable[_lock_pb2.DescribeRequest, _lock_pb2.DescribeResponse]  # type: ignore[assignment]
     """Describes one lock: its holders and its waiters. A free lock has no holder."""
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.lock_pb2.ListRequest,
-        quorate.generated.lock_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_lock_pb2.ListRequest, _lock_pb2.ListResponse]  # type: ignore[assignment]
     """Lists the held locks."""
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.lock_pb2.WatchRequest,
-        quorate.generated.lock_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_lock_pb2.WatchRequest, _lock_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams the holder of one lock, or of all locks with a prefix: a snapshot, then each change."""
 
-class LockServiceServicer(metaclass=abc.ABCMeta):
+class LockServiceServicer(metaclass=_abc_1.ABCMeta):
     """Grants locks in the order of the requests. Each grant has a fencing token that is
     larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
     Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Acquire(
         self,
-        request: quorate.generated.lock_pb2.AcquireRequest,
+        request: _lock_pb2.AcquireRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.AcquireResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.AcquireResponse]]:
+    ) -> _typing.Union[_lock_pb2.AcquireResponse, _abc.Awaitable[_lock_pb2.AcquireResponse]]:
         """Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
         the waiter from the queue, unless it has set `keep_place`.
         Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
@@ -172,59 +132,59 @@ class LockServiceServicer(metaclass=abc.ABCMeta):
         lock's holders or waiters have asked for another number of permits.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Renew(
         self,
-        request: quorate.generated.lock_pb2.RenewRequest,
+        request: _lock_pb2.RenewRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.RenewResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.RenewResponse]]:
+    ) -> _typing.Union[_lock_pb2.RenewResponse, _abc.Awaitable[_lock_pb2.RenewResponse]]:
         """Extends a held lock by its TTL, confirmed by a quorum.
         FAILED_PRECONDITION if the lock is not held with this token.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Release(
         self,
-        request: quorate.generated.lock_pb2.ReleaseRequest,
+        request: _lock_pb2.ReleaseRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.ReleaseResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.ReleaseResponse]]:
+    ) -> _typing.Union[_lock_pb2.ReleaseResponse, _abc.Awaitable[_lock_pb2.ReleaseResponse]]:
         """Releases a held lock and grants it to the next waiter in the same step.
         FAILED_PRECONDITION if the lock is not held with this token.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Break(
         self,
-        request: quorate.generated.lock_pb2.BreakRequest,
+        request: _lock_pb2.BreakRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.BreakResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.BreakResponse]]:
+    ) -> _typing.Union[_lock_pb2.BreakResponse, _abc.Awaitable[_lock_pb2.BreakResponse]]:
         """Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
         Lock delays apply unless `skip_delay` is set.
         FAILED_PRECONDITION if the lock has no holder, or not held with the given token.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Describe(
         self,
-        request: quorate.generated.lock_pb2.DescribeRequest,
+        request: _lock_pb2.DescribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.DescribeResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.DescribeResponse]]:
+    ) -> _typing.Union[_lock_pb2.DescribeResponse, _abc.Awaitable[_lock_pb2.DescribeResponse]]:
         """Describes one lock: its holders and its waiters. A free lock has no holder."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.lock_pb2.ListRequest,
+        request: _lock_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.lock_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.lock_pb2.ListResponse]]:
+    ) -> _typing.Union[_lock_pb2.ListResponse, _abc.Awaitable[_lock_pb2.ListResponse]]:
         """Lists the held locks."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: quorate.generated.lock_pb2.WatchRequest,
+        request: _lock_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.lock_pb2.WatchResponse], collections.abc.AsyncIterator[quorate.generated.lock_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_lock_pb2.WatchResponse], _abc.AsyncIterator[_lock_pb2.WatchResponse]]:
         """Streams the holder of one lock, or of all locks with a prefix: a snapshot, then each change."""
 
-def add_LockServiceServicer_to_server(servicer: LockServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_LockServiceServicer_to_server(servicer: LockServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

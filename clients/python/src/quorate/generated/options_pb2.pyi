@@ -5,34 +5,34 @@ The options of RPCs and of the reasons of refusals. The lists of the server and 
 generated from them (decision 54). None has a default: the generator rejects UNSPECIFIED.
 """
 
-import builtins
-import google.protobuf.descriptor
-import google.protobuf.descriptor_pb2
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.internal.extension_dict
-import google.protobuf.message
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import descriptor_pb2 as _descriptor_pb2
+from google.protobuf import message as _message
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf.internal import extension_dict as _extension_dict
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-@typing.final
-class Method(google.protobuf.message.Message):
+@_typing.final
+class Method(_message.Message):
     """How a node admits an RPC, and whether a client may repeat it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Method._Kind.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Method._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: Method._Kind.ValueType  # 0
         READ: Method._Kind.ValueType  # 1
         """A read that returns."""
@@ -77,11 +77,11 @@ class Method(google.protobuf.message.Message):
     """Never waits for other calls, so it has no class."""
 
     class _Class:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _ClassEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Method._Class.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _ClassEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Method._Class.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         CLASS_UNSPECIFIED: Method._Class.ValueType  # 0
         SESSIONS: Method._Class.ValueType  # 1
         """Renewals, and changes of the cluster."""
@@ -106,11 +106,11 @@ class Method(google.protobuf.message.Message):
     """Reads of much data."""
 
     class _Permission:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Method._Permission.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _PermissionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Method._Permission.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         PERMISSION_UNSPECIFIED: Method._Permission.ValueType  # 0
         OF_REQUEST: Method._Permission.ValueType  # 1
         """The grants for the names in the request."""
@@ -139,11 +139,11 @@ class Method(google.protobuf.message.Message):
     """`admin` on the whole cluster."""
 
     class _Repeat:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _RepeatEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Method._Repeat.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _RepeatEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Method._Repeat.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         REPEAT_UNSPECIFIED: Method._Repeat.ValueType  # 0
         WITH_ID: Method._Repeat.ValueType  # 1
         """Only with the same `request_id`, or for a put stream the same `stream_id`."""
@@ -159,41 +159,45 @@ class Method(google.protobuf.message.Message):
     NEVER: Method.Repeat.ValueType  # 2
     """It may take effect twice."""
 
-    KIND_FIELD_NUMBER: builtins.int
-    CLASS_FIELD_NUMBER: builtins.int
-    PERMISSION_FIELD_NUMBER: builtins.int
-    REPEAT_FIELD_NUMBER: builtins.int
-    OWN_HANDLER_FIELD_NUMBER: builtins.int
-    kind: global___Method.Kind.ValueType
-    permission: global___Method.Permission.ValueType
-    repeat: global___Method.Repeat.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    CLASS_FIELD_NUMBER: _builtins.int
+    PERMISSION_FIELD_NUMBER: _builtins.int
+    REPEAT_FIELD_NUMBER: _builtins.int
+    OWN_HANDLER_FIELD_NUMBER: _builtins.int
+    kind: Global___Method.Kind.ValueType
+    permission: Global___Method.Permission.ValueType
+    repeat: Global___Method.Repeat.ValueType
     """An RPC has either this or, if it may always be repeated, the standard `idempotency_level`."""
-    own_handler: builtins.bool
+    own_handler: _builtins.bool
     """Whether the server names its handler by hand, because it is more than one command or one read."""
     def __init__(
         self,
         *,
-        kind: global___Method.Kind.ValueType = ...,
-        permission: global___Method.Permission.ValueType = ...,
-        repeat: global___Method.Repeat.ValueType = ...,
-        own_handler: builtins.bool = ...,
+        kind: Global___Method.Kind.ValueType = ...,
+        permission: Global___Method.Permission.ValueType = ...,
+        repeat: Global___Method.Repeat.ValueType = ...,
+        own_handler: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["class", b"class", "kind", b"kind", "own_handler", b"own_handler", "permission", b"permission", "repeat", b"repeat"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["class", b"class", "kind", b"kind", "own_handler", b"own_handler", "permission", b"permission", "repeat", b"repeat"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Method = Method
+Global___Method: _TypeAlias = Method  # noqa: Y015
 
-@typing.final
-class Refusal(google.protobuf.message.Message):
+@_typing.final
+class Refusal(_message.Message):
     """How a reason is sent, and what it proves."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Code:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _CodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Refusal._Code.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _CodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Refusal._Code.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         CODE_UNSPECIFIED: Refusal._Code.ValueType  # 0
         CANCELLED: Refusal._Code.ValueType  # 1
         UNKNOWN: Refusal._Code.ValueType  # 2
@@ -232,11 +236,11 @@ class Refusal(google.protobuf.message.Message):
     UNAUTHENTICATED: Refusal.Code.ValueType  # 16
 
     class _Finality:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _FinalityEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Refusal._Finality.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _FinalityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Refusal._Finality.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         FINALITY_UNSPECIFIED: Refusal._Finality.ValueType  # 0
         FINAL: Refusal._Finality.ValueType  # 1
         """No attempt has taken effect, and none will."""
@@ -272,27 +276,31 @@ class Refusal(google.protobuf.message.Message):
     IN_DOUBT: Refusal.Finality.ValueType  # 7
     """This attempt may have taken effect."""
 
-    CODE_FIELD_NUMBER: builtins.int
-    FINALITY_FIELD_NUMBER: builtins.int
-    RETRY_AFTER_MS_FIELD_NUMBER: builtins.int
-    code: global___Refusal.Code.ValueType
-    finality: global___Refusal.Finality.ValueType
-    retry_after_ms: builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    FINALITY_FIELD_NUMBER: _builtins.int
+    RETRY_AFTER_MS_FIELD_NUMBER: _builtins.int
+    code: Global___Refusal.Code.ValueType
+    finality: Global___Refusal.Finality.ValueType
+    retry_after_ms: _builtins.int
     """The delay in the status's `RetryInfo`, in milliseconds; without it, the status has none."""
     def __init__(
         self,
         *,
-        code: global___Refusal.Code.ValueType = ...,
-        finality: global___Refusal.Finality.ValueType = ...,
-        retry_after_ms: builtins.int = ...,
+        code: Global___Refusal.Code.ValueType = ...,
+        finality: Global___Refusal.Finality.ValueType = ...,
+        retry_after_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["code", b"code", "finality", b"finality", "retry_after_ms", b"retry_after_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "finality", b"finality", "retry_after_ms", b"retry_after_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Refusal = Refusal
+Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
 
-METHOD_FIELD_NUMBER: builtins.int
-REFUSAL_FIELD_NUMBER: builtins.int
-method: google.protobuf.internal.extension_dict._ExtensionFieldDescriptor[google.protobuf.descriptor_pb2.MethodOptions, global___Method]
+METHOD_FIELD_NUMBER: _builtins.int
+REFUSAL_FIELD_NUMBER: _builtins.int
+method: _extension_dict._ExtensionFieldDescriptor[_descriptor_pb2.MethodOptions, Global___Method]
 """Required for each RPC of the client port."""
-refusal: google.protobuf.internal.extension_dict._ExtensionFieldDescriptor[google.protobuf.descriptor_pb2.EnumValueOptions, global___Refusal]
+refusal: _extension_dict._ExtensionFieldDescriptor[_descriptor_pb2.EnumValueOptions, Global___Refusal]
 """Required for each value of `quorate.command.v1.Reason`."""

@@ -3,46 +3,56 @@
 isort:skip_file
 What the runner of a saga sends to a participant over gRPC. Nodes serve no service of this area."""
 
-import builtins
-import google.protobuf.descriptor
-import google.protobuf.message
-import typing
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class StepRequest(google.protobuf.message.Message):
+DESCRIPTOR: _descriptor.FileDescriptor
+
+@_typing.final
+class StepRequest(_message.Message):
     """The request of any unary method that a step names as `grpc://HOST:PORT/PACKAGE.SERVICE/METHOD`. The
     response is ignored. OK is success. ABORTED and FAILED_PRECONDITION refuse an action; after any other
     status the outcome is unknown, and the call is repeated.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUEUE_FIELD_NUMBER: builtins.int
-    SAGA_ID_FIELD_NUMBER: builtins.int
-    STEP_FIELD_NUMBER: builtins.int
-    OPERATION_FIELD_NUMBER: builtins.int
-    PAYLOAD_FIELD_NUMBER: builtins.int
-    queue: builtins.str
+    QUEUE_FIELD_NUMBER: _builtins.int
+    SAGA_ID_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    OPERATION_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
     """The name of the saga's queue."""
-    saga_id: builtins.str
+    saga_id: _builtins.str
     """The saga's id, which is unique in its queue."""
-    step: builtins.str
+    step: _builtins.str
     """The step's name, which is unique in its saga."""
-    operation: builtins.str
+    operation: _builtins.str
     """What to do: `action`, `compensate` or `confirm`."""
-    payload: builtins.bytes
+    payload: _builtins.bytes
     """The step's payload, as JSON."""
     def __init__(
         self,
         *,
-        queue: builtins.str = ...,
-        saga_id: builtins.str = ...,
-        step: builtins.str = ...,
-        operation: builtins.str = ...,
-        payload: builtins.bytes = ...,
+        queue: _builtins.str = ...,
+        saga_id: _builtins.str = ...,
+        step: _builtins.str = ...,
+        operation: _builtins.str = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["operation", b"operation", "payload", b"payload", "queue", b"queue", "saga_id", b"saga_id", "step", b"step"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["operation", b"operation", "payload", b"payload", "queue", b"queue", "saga_id", b"saga_id", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StepRequest = StepRequest
+Global___StepRequest: _TypeAlias = StepRequest  # noqa: Y015

@@ -3,241 +3,265 @@
 isort:skip_file
 Sessions track whether a client is alive. Everything bound to a session is released when it ends."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import quorate.generated.discovery_pb2
-import quorate.generated.lock_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import discovery_pb2 as _discovery_pb2
+from quorate.generated import lock_pb2 as _lock_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-@typing.final
-class OpenSessionRequest(google.protobuf.message.Message):
+@_typing.final
+class OpenSessionRequest(_message.Message):
     """Opens a session."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TTL_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    TTL_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """A human-readable label, at most 256 bytes."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """Unless 0, opens a lease with this id, and `ttl` may be up to 9,000,000,000 s. ALREADY_EXISTS
     if the caller has such a lease.
     """
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The session expires this long after its last renewal; 1 s to 24 h, default 30 s."""
 
     def __init__(
         self,
         *,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        owner: builtins.str = ...,
-        request_id: builtins.str = ...,
-        lease_id: builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        owner: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["lease_id", b"lease_id", "owner", b"owner", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_id", b"lease_id", "owner", b"owner", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OpenSessionRequest = OpenSessionRequest
+Global___OpenSessionRequest: _TypeAlias = OpenSessionRequest  # noqa: Y015
 
-@typing.final
-class OpenSessionResponse(google.protobuf.message.Message):
+@_typing.final
+class OpenSessionResponse(_message.Message):
     """The response to an OpenSessionRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session's id; never reused."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of keys."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The effective TTL, counted from when the request was sent."""
 
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        revision: builtins.int = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "session_id", b"session_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OpenSessionResponse = OpenSessionResponse
+Global___OpenSessionResponse: _TypeAlias = OpenSessionResponse  # noqa: Y015
 
-@typing.final
-class KeepAliveRequest(google.protobuf.message.Message):
+@_typing.final
+class KeepAliveRequest(_message.Message):
     """Renews one session, lock or instance. Set one of the fields."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    LOCK_FIELD_NUMBER: builtins.int
-    INSTANCE_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session to renew."""
-    @property
-    def lock(self) -> quorate.generated.lock_pb2.RenewRequest:
+    @_builtins.property
+    def lock(self) -> _lock_pb2.RenewRequest:
         """Renews a lock or a leadership, as LockService/Renew does."""
 
-    @property
-    def instance(self) -> quorate.generated.discovery_pb2.RenewRequest:
+    @_builtins.property
+    def instance(self) -> _discovery_pb2.RenewRequest:
         """Renews an instance, as DiscoveryService/Renew does."""
 
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        lock: quorate.generated.lock_pb2.RenewRequest | None = ...,
-        instance: quorate.generated.discovery_pb2.RenewRequest | None = ...,
+        session_id: _builtins.int = ...,
+        lock: _lock_pb2.RenewRequest | None = ...,
+        instance: _discovery_pb2.RenewRequest | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["instance", b"instance", "lock", b"lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["instance", b"instance", "lock", b"lock", "session_id", b"session_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "lock", b"lock"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "lock", b"lock", "session_id", b"session_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeepAliveRequest = KeepAliveRequest
+Global___KeepAliveRequest: _TypeAlias = KeepAliveRequest  # noqa: Y015
 
-@typing.final
-class KeepAliveResponse(google.protobuf.message.Message):
+@_typing.final
+class KeepAliveResponse(_message.Message):
     """The response to one renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    EXPIRED_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    EXPIRED_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session of the request."""
-    expired: builtins.bool
+    expired: _builtins.bool
     """Whether the session has ended: it expired, was closed or never existed. Everything bound to it
     is released, as described above. For a lock or an instance: whether its renewal was refused.
     """
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The remaining validity, counted from when the request was sent. Absent if the session has
         ended.
         """
 
-    @property
-    def error(self) -> global___RenewalError:
+    @_builtins.property
+    def error(self) -> Global___RenewalError:
         """Why nothing was renewed; present if `expired` is set."""
 
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        expired: builtins.bool = ...,
-        error: global___RenewalError | None = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        expired: _builtins.bool = ...,
+        error: Global___RenewalError | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "expired", b"expired", "session_id", b"session_id", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "expired", b"expired", "session_id", b"session_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeepAliveResponse = KeepAliveResponse
+Global___KeepAliveResponse: _TypeAlias = KeepAliveResponse  # noqa: Y015
 
-@typing.final
-class RenewalError(google.protobuf.message.Message):
+@_typing.final
+class RenewalError(_message.Message):
     """The error with which a call for this renewal alone would have ended."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CODE_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    code: builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    code: _builtins.int
     """The status code of gRPC."""
-    reason: builtins.str
+    reason: _builtins.str
     """The reason, such as `WRONG_FENCING_TOKEN`."""
-    message: builtins.str
+    message: _builtins.str
     """A description for a person."""
     def __init__(
         self,
         *,
-        code: builtins.int = ...,
-        reason: builtins.str = ...,
-        message: builtins.str = ...,
+        code: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        message: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["code", b"code", "message", b"message", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "message", b"message", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewalError = RenewalError
+Global___RenewalError: _TypeAlias = RenewalError  # noqa: Y015
 
-@typing.final
-class CloseSessionRequest(google.protobuf.message.Message):
+@_typing.final
+class CloseSessionRequest(_message.Message):
     """Closes a session."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session to close."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe: a UUID."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """The lease to close, in place of `session_id`."""
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        request_id: builtins.str = ...,
-        lease_id: builtins.int = ...,
+        session_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["lease_id", b"lease_id", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_id", b"lease_id", "request_id", b"request_id", "session_id", b"session_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CloseSessionRequest = CloseSessionRequest
+Global___CloseSessionRequest: _TypeAlias = CloseSessionRequest  # noqa: Y015
 
-@typing.final
-class CloseSessionResponse(google.protobuf.message.Message):
+@_typing.final
+class CloseSessionResponse(_message.Message):
     """The response to a CloseSessionRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of keys after the session was closed."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CloseSessionResponse = CloseSessionResponse
+Global___CloseSessionResponse: _TypeAlias = CloseSessionResponse  # noqa: Y015
 
-@typing.final
-class Session(google.protobuf.message.Message):
+@_typing.final
+class Session(_message.Message):
     """An open session. The leader alone knows its remaining time; Describe can ask for it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _Purpose:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _PurposeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Session._Purpose.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _PurposeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Session._Purpose.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         PURPOSE_UNSPECIFIED: Session._Purpose.ValueType  # 0
         """Never sent."""
         PURPOSE_CLIENT: Session._Purpose.ValueType  # 1
@@ -267,200 +291,219 @@ class Session(google.protobuf.message.Message):
     PURPOSE_LEASE: Session.Purpose.ValueType  # 5
     """A lease, to which a client binds keys."""
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    PURPOSE_FIELD_NUMBER: builtins.int
-    LOCK_COUNT_FIELD_NUMBER: builtins.int
-    INSTANCE_COUNT_FIELD_NUMBER: builtins.int
-    KEY_COUNT_FIELD_NUMBER: builtins.int
-    WAIT_COUNT_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    PURPOSE_FIELD_NUMBER: _builtins.int
+    LOCK_COUNT_FIELD_NUMBER: _builtins.int
+    INSTANCE_COUNT_FIELD_NUMBER: _builtins.int
+    KEY_COUNT_FIELD_NUMBER: _builtins.int
+    WAIT_COUNT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session's id."""
-    owner: builtins.str
+    owner: _builtins.str
     """The label from the request that opened it."""
-    purpose: global___Session.Purpose.ValueType
+    purpose: Global___Session.Purpose.ValueType
     """What it was opened for."""
-    lock_count: builtins.int
+    lock_count: _builtins.int
     """The number of locks that it holds. This and the other numbers stop at 10,000."""
-    instance_count: builtins.int
+    instance_count: _builtins.int
     """The number of service instances that are bound to it."""
-    key_count: builtins.int
+    key_count: _builtins.int
     """The number of keys that are bound to it."""
-    wait_count: builtins.int
+    wait_count: _builtins.int
     """The number of locks that it waits for."""
-    user: builtins.str
+    user: _builtins.str
     """The user that opened it; empty if it was opened without a credential, or the user was deleted."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """Its lease id; 0 unless it is a lease."""
-    @property
-    def ttl(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
         """The session expires this long after its last renewal."""
 
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        ttl: google.protobuf.duration_pb2.Duration | None = ...,
-        owner: builtins.str = ...,
-        purpose: global___Session.Purpose.ValueType = ...,
-        lock_count: builtins.int = ...,
-        instance_count: builtins.int = ...,
-        key_count: builtins.int = ...,
-        wait_count: builtins.int = ...,
-        user: builtins.str = ...,
-        lease_id: builtins.int = ...,
+        session_id: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        owner: _builtins.str = ...,
+        purpose: Global___Session.Purpose.ValueType = ...,
+        lock_count: _builtins.int = ...,
+        instance_count: _builtins.int = ...,
+        key_count: _builtins.int = ...,
+        wait_count: _builtins.int = ...,
+        user: _builtins.str = ...,
+        lease_id: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["instance_count", b"instance_count", "key_count", b"key_count", "lease_id", b"lease_id", "lock_count", b"lock_count", "owner", b"owner", "purpose", b"purpose", "session_id", b"session_id", "ttl", b"ttl", "user", b"user", "wait_count", b"wait_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_count", b"instance_count", "key_count", b"key_count", "lease_id", b"lease_id", "lock_count", b"lock_count", "owner", b"owner", "purpose", b"purpose", "session_id", b"session_id", "ttl", b"ttl", "user", b"user", "wait_count", b"wait_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Session = Session
+Global___Session: _TypeAlias = Session  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Requests a list of open sessions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """The maximum number of sessions to return; default and maximum 1,000. A page can have fewer."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """The response to a ListRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSIONS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of keys at the time of the read."""
-    @property
-    def sessions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Session]:
+    @_builtins.property
+    def sessions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Session]:
         """The sessions, ordered by id."""
 
     def __init__(
         self,
         *,
-        sessions: collections.abc.Iterable[global___Session] | None = ...,
-        next_page_token: builtins.str = ...,
-        revision: builtins.int = ...,
+        sessions: _abc.Iterable[Global___Session] | None = ...,
+        next_page_token: _builtins.str = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "revision", b"revision", "sessions", b"sessions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "revision", b"revision", "sessions", b"sessions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class DescribeRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeRequest(_message.Message):
     """Requests the state of one session."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    LEASE_ID_FIELD_NUMBER: builtins.int
-    WITH_TIME_LEFT_FIELD_NUMBER: builtins.int
-    session_id: builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    WITH_TIME_LEFT_FIELD_NUMBER: _builtins.int
+    session_id: _builtins.int
     """The session's id."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    lease_id: builtins.int
+    lease_id: _builtins.int
     """The lease to describe, in place of `session_id`."""
-    with_time_left: builtins.bool
+    with_time_left: _builtins.bool
     """Also asks the leader for `time_left`, which does not renew the session. Not with `stale`."""
     def __init__(
         self,
         *,
-        session_id: builtins.int = ...,
-        stale: builtins.bool = ...,
-        lease_id: builtins.int = ...,
-        with_time_left: builtins.bool = ...,
+        session_id: _builtins.int = ...,
+        stale: _builtins.bool = ...,
+        lease_id: _builtins.int = ...,
+        with_time_left: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["lease_id", b"lease_id", "session_id", b"session_id", "stale", b"stale", "with_time_left", b"with_time_left"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_id", b"lease_id", "session_id", b"session_id", "stale", b"stale", "with_time_left", b"with_time_left"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeRequest = DescribeRequest
+Global___DescribeRequest: _TypeAlias = DescribeRequest  # noqa: Y015
 
-@typing.final
-class BoundInstance(google.protobuf.message.Message):
+@_typing.final
+class BoundInstance(_message.Message):
     """An instance that is bound to a session."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The id of the instance."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        instance_id: builtins.str = ...,
+        service: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_id", b"instance_id", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BoundInstance = BoundInstance
+Global___BoundInstance: _TypeAlias = BoundInstance  # noqa: Y015
 
-@typing.final
-class DescribeResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeResponse(_message.Message):
     """The response to a DescribeRequest. Each list has at most 1,000 entries and about 512 KiB."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SESSION_FIELD_NUMBER: builtins.int
-    LOCKS_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    WAITS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    TIME_LEFT_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    LOCKS_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    TIME_LEFT_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of keys at the time of the read."""
-    @property
-    def session(self) -> global___Session:
+    @_builtins.property
+    def session(self) -> Global___Session:
         """The session."""
 
-    @property
-    def locks(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def locks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the locks that it holds."""
 
-    @property
-    def instances(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BoundInstance]:
+    @_builtins.property
+    def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___BoundInstance]:
         """The instances that are bound to it."""
 
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The keys that are bound to it."""
 
-    @property
-    def waits(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def waits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the locks that it waits for."""
 
-    @property
-    def time_left(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def time_left(self) -> _duration_pb2.Duration:
         """The time until the session expires unless it is renewed; only with `with_time_left`. A new
         leader may extend it.
         """
@@ -468,15 +511,18 @@ class DescribeResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        session: global___Session | None = ...,
-        locks: collections.abc.Iterable[builtins.str] | None = ...,
-        instances: collections.abc.Iterable[global___BoundInstance] | None = ...,
-        keys: collections.abc.Iterable[builtins.bytes] | None = ...,
-        waits: collections.abc.Iterable[builtins.str] | None = ...,
-        revision: builtins.int = ...,
-        time_left: google.protobuf.duration_pb2.Duration | None = ...,
+        session: Global___Session | None = ...,
+        locks: _abc.Iterable[_builtins.str] | None = ...,
+        instances: _abc.Iterable[Global___BoundInstance] | None = ...,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        waits: _abc.Iterable[_builtins.str] | None = ...,
+        revision: _builtins.int = ...,
+        time_left: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["session", b"session", "time_left", b"time_left"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["instances", b"instances", "keys", b"keys", "locks", b"locks", "revision", b"revision", "session", b"session", "time_left", b"time_left", "waits", b"waits"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["session", b"session", "time_left", b"time_left"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instances", b"instances", "keys", b"keys", "locks", b"locks", "revision", b"revision", "session", b"session", "time_left", b"time_left", "waits", b"waits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeResponse = DescribeResponse
+Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015

@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import session_pb2 as quorate_dot_session_dot_v1_dot_session__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/session/v1/session_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/session/v1/session_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class SessionServiceStub(object):
+class SessionServiceStub:
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
 
     A closed or expired session ends immediately: it cannot be renewed, nothing can be bound to it,
@@ -74,7 +74,7 @@ class SessionServiceStub(object):
                 _registered_method=True)
 
 
-class SessionServiceServicer(object):
+class SessionServiceServicer:
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
 
     A closed or expired session ends immediately: it cannot be renewed, nothing can be bound to it,
@@ -165,7 +165,7 @@ def add_SessionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SessionService(object):
+class SessionService:
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
 
     A closed or expired session ends immediately: it cannot be renewed, nothing can be bound to it,

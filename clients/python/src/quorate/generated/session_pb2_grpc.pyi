@@ -3,19 +3,28 @@
 isort:skip_file
 Sessions track whether a client is alive. Everything bound to a session is released when it ends."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.session_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import session_pb2 as _session_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class SessionServiceStub:
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
@@ -33,44 +42,29 @@ class SessionServiceStub:
     renewed while it holds something that its user may no longer write.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    OpenSession: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.OpenSessionRequest,
-        quorate.generated.session_pb2.OpenSessionResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SessionServiceAsyncStub: ...
+    OpenSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]
     """Opens a session that expires when it is not renewed for its TTL. FAILED_PRECONDITION
     (GRANT_ENDED) if an earlier attempt of the same request opened a session that has ended since.
     """
-
-    KeepAlive: grpc.StreamStreamMultiCallable[
-        quorate.generated.session_pb2.KeepAliveRequest,
-        quorate.generated.session_pb2.KeepAliveResponse,
-    ]
+    KeepAlive: _grpc.StreamStreamMultiCallable[_session_pb2.KeepAliveRequest, _session_pb2.KeepAliveResponse]
     """Renews sessions, locks and instances, with one response per request, in the order of the
     requests. A quorum confirms each renewal before the response. If one is refused, its response
     has `expired` set, and the others on the stream are still renewed. The stream ends with an error
     if a request is malformed, or if this node cannot renew anything: continue at another node.
     """
-
-    CloseSession: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.CloseSessionRequest,
-        quorate.generated.session_pb2.CloseSessionResponse,
-    ]
+    CloseSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]
     """Closes a session and releases everything bound to it, as above. NOT_FOUND if it does not exist."""
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.ListRequest,
-        quorate.generated.session_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_session_pb2.ListRequest, _session_pb2.ListResponse]
     """Lists the open sessions. Sessions of Quorate's own nodes are not included."""
-
-    Describe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.DescribeRequest,
-        quorate.generated.session_pb2.DescribeResponse,
-    ]
+    Describe: _grpc.UnaryUnaryMultiCallable[_session_pb2.DescribeRequest, _session_pb2.DescribeResponse]
     """Describes one session and what is bound to it. NOT_FOUND if it does not exist."""
 
-class SessionServiceAsyncStub:
+@_typing.type_check_only
+class SessionServiceAsyncStub(SessionServiceStub):
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
 
     A closed or expired session ends immediately: it cannot be renewed, nothing can be bound to it,
@@ -86,43 +80,25 @@ class SessionServiceAsyncStub:
     renewed while it holds something that its user may no longer write.
     """
 
-    OpenSession: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.OpenSessionRequest,
-        quorate.generated.session_pb2.OpenSessionResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    OpenSession: _aio.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]  # type: ignore[assignment]
     """Opens a session that expires when it is not renewed for its TTL. FAILED_PRECONDITION
     (GRANT_ENDED) if an earlier attempt of the same request opened a session that has ended since.
     """
-
-    KeepAlive: grpc.aio.StreamStreamMultiCallable[
-        quorate.generated.session_pb2.KeepAliveRequest,
-        quorate.generated.session_pb2.KeepAliveResponse,
-    ]
+    KeepAlive: _aio.StreamStreamMultiCallable[_session_pb2.KeepAliveRequest, _session_pb2.KeepAliveResponse]  # type: ignore[assignment]
     """Renews sessions, locks and instances, with one response per request, in the order of the
     requests. A quorum confirms each renewal before the response. If one is refused, its response
     has `expired` set, and the others on the stream are still renewed. The stream ends with an error
     if a request is malformed, or if this node cannot renew anything: continue at another node.
     """
-
-    CloseSession: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.CloseSessionRequest,
-        quorate.generated.session_pb2.CloseSessionResponse,
-    ]
+    CloseSession: _aio.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]  # type: ignore[assignment]
     """Closes a session and releases everything bound to it, as above. NOT_FOUND if it does not exist."""
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.ListRequest,
-        quorate.generated.session_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_session_pb2.ListRequest, _session_pb2.ListResponse]  # type: ignore[assignment]
     """Lists the open sessions. Sessions of Quorate's own nodes are not included."""
-
-    Describe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.session_pb2.DescribeRequest,
-        quorate.generated.session_pb2.DescribeResponse,
-    ]
+    Describe: _aio.UnaryUnaryMultiCallable[_session_pb2.DescribeRequest, _session_pb2.DescribeResponse]  # type: ignore[assignment]
     """Describes one session and what is bound to it. NOT_FOUND if it does not exist."""
 
-class SessionServiceServicer(metaclass=abc.ABCMeta):
+class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     """Opens, renews, closes and lists sessions. Locks, service instances and keys can be bound to a session.
 
     A closed or expired session ends immediately: it cannot be renewed, nothing can be bound to it,
@@ -138,50 +114,50 @@ class SessionServiceServicer(metaclass=abc.ABCMeta):
     renewed while it holds something that its user may no longer write.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def OpenSession(
         self,
-        request: quorate.generated.session_pb2.OpenSessionRequest,
+        request: _session_pb2.OpenSessionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.session_pb2.OpenSessionResponse, collections.abc.Awaitable[quorate.generated.session_pb2.OpenSessionResponse]]:
+    ) -> _typing.Union[_session_pb2.OpenSessionResponse, _abc.Awaitable[_session_pb2.OpenSessionResponse]]:
         """Opens a session that expires when it is not renewed for its TTL. FAILED_PRECONDITION
         (GRANT_ENDED) if an earlier attempt of the same request opened a session that has ended since.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def KeepAlive(
         self,
-        request_iterator: _MaybeAsyncIterator[quorate.generated.session_pb2.KeepAliveRequest],
+        request_iterator: _MaybeAsyncIterator[_session_pb2.KeepAliveRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.session_pb2.KeepAliveResponse], collections.abc.AsyncIterator[quorate.generated.session_pb2.KeepAliveResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_session_pb2.KeepAliveResponse], _abc.AsyncIterator[_session_pb2.KeepAliveResponse]]:
         """Renews sessions, locks and instances, with one response per request, in the order of the
         requests. A quorum confirms each renewal before the response. If one is refused, its response
         has `expired` set, and the others on the stream are still renewed. The stream ends with an error
         if a request is malformed, or if this node cannot renew anything: continue at another node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CloseSession(
         self,
-        request: quorate.generated.session_pb2.CloseSessionRequest,
+        request: _session_pb2.CloseSessionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.session_pb2.CloseSessionResponse, collections.abc.Awaitable[quorate.generated.session_pb2.CloseSessionResponse]]:
+    ) -> _typing.Union[_session_pb2.CloseSessionResponse, _abc.Awaitable[_session_pb2.CloseSessionResponse]]:
         """Closes a session and releases everything bound to it, as above. NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.session_pb2.ListRequest,
+        request: _session_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.session_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.session_pb2.ListResponse]]:
+    ) -> _typing.Union[_session_pb2.ListResponse, _abc.Awaitable[_session_pb2.ListResponse]]:
         """Lists the open sessions. Sessions of Quorate's own nodes are not included."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Describe(
         self,
-        request: quorate.generated.session_pb2.DescribeRequest,
+        request: _session_pb2.DescribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.session_pb2.DescribeResponse, collections.abc.Awaitable[quorate.generated.session_pb2.DescribeResponse]]:
+    ) -> _typing.Union[_session_pb2.DescribeResponse, _abc.Awaitable[_session_pb2.DescribeResponse]]:
         """Describes one session and what is bound to it. NOT_FOUND if it does not exist."""
 
-def add_SessionServiceServicer_to_server(servicer: SessionServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_SessionServiceServicer_to_server(servicer: SessionServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,85 +3,85 @@
 isort:skip_file
 Shard assignment: each shard of a set has one owner among the instances of a service."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-@typing.final
-class ShardSet(google.protobuf.message.Message):
+@_typing.final
+class ShardSet(_message.Message):
     """A set of shards and its settings. Responses have the defaults filled in, except for the two
     settings of loads.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    SHARD_COUNT_FIELD_NUMBER: builtins.int
-    MOVES_MAX_FIELD_NUMBER: builtins.int
-    HAND_OVER_TIMEOUT_FIELD_NUMBER: builtins.int
-    RESTART_GRACE_FIELD_NUMBER: builtins.int
-    CRITICAL_GRACE_FIELD_NUMBER: builtins.int
-    LOCK_DELAY_FIELD_NUMBER: builtins.int
-    ZONES_FIELD_NUMBER: builtins.int
-    LOAD_TIMEOUT_FIELD_NUMBER: builtins.int
-    LOAD_BACKOFF_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SHARD_COUNT_FIELD_NUMBER: _builtins.int
+    MOVES_MAX_FIELD_NUMBER: _builtins.int
+    HAND_OVER_TIMEOUT_FIELD_NUMBER: _builtins.int
+    RESTART_GRACE_FIELD_NUMBER: _builtins.int
+    CRITICAL_GRACE_FIELD_NUMBER: _builtins.int
+    LOCK_DELAY_FIELD_NUMBER: _builtins.int
+    ZONES_FIELD_NUMBER: _builtins.int
+    LOAD_TIMEOUT_FIELD_NUMBER: _builtins.int
+    LOAD_BACKOFF_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name; 1 to 256 bytes."""
-    service: builtins.str
+    service: _builtins.str
     """The service whose instances may join; 1 to 256 bytes. It never changes."""
-    shard_count: builtins.int
+    shard_count: _builtins.int
     """The number of shards; 1 to 4,096. It never changes."""
-    moves_max: builtins.int
+    moves_max: _builtins.int
     """The most moves at once; 1 to 256, 0 means 8. Shards without an owner are granted regardless."""
-    @property
-    def hand_over_timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def hand_over_timeout(self) -> _duration_pb2.Duration:
         """The time limit of each of the two steps of a move; 1 s to 1 h, default 30 s."""
 
-    @property
-    def restart_grace(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def restart_grace(self) -> _duration_pb2.Duration:
         """How long shards wait for a member that has become absent; 0 to 1 h, default 10 s. They are not
         served meanwhile.
         """
 
-    @property
-    def critical_grace(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def critical_grace(self) -> _duration_pb2.Duration:
         """How long a critical member keeps its shards; 0 to 1 h, default 30 s."""
 
-    @property
-    def lock_delay(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lock_delay(self) -> _duration_pb2.Duration:
         """How long a shard stays without an owner after its lock has expired or was broken; 0 (default)
         to 60 s. For resources that cannot check tokens.
         """
 
-    @property
-    def zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Members in these zones get all shards while one of them can take shards; at most 16, each of
         at most 256 bytes. Empty means all zones.
         """
 
-    @property
-    def load_timeout(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def load_timeout(self) -> _duration_pb2.Duration:
         """A load counts as failed if its member has completed no load for this long; 1 s to 24 h, default
         60 s.
         """
 
-    @property
-    def load_backoff(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def load_backoff(self) -> _duration_pb2.Duration:
         """How long a member gets no shards after another one has loaded a shard that it could not; 1 s to
         1 h, default 30 s. It doubles with each repetition, up to 32 times as long.
         """
@@ -89,72 +89,78 @@ class ShardSet(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        service: builtins.str = ...,
-        shard_count: builtins.int = ...,
-        moves_max: builtins.int = ...,
-        hand_over_timeout: google.protobuf.duration_pb2.Duration | None = ...,
-        restart_grace: google.protobuf.duration_pb2.Duration | None = ...,
-        critical_grace: google.protobuf.duration_pb2.Duration | None = ...,
-        lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
-        zones: collections.abc.Iterable[builtins.str] | None = ...,
-        load_timeout: google.protobuf.duration_pb2.Duration | None = ...,
-        load_backoff: google.protobuf.duration_pb2.Duration | None = ...,
+        name: _builtins.str = ...,
+        service: _builtins.str = ...,
+        shard_count: _builtins.int = ...,
+        moves_max: _builtins.int = ...,
+        hand_over_timeout: _duration_pb2.Duration | None = ...,
+        restart_grace: _duration_pb2.Duration | None = ...,
+        critical_grace: _duration_pb2.Duration | None = ...,
+        lock_delay: _duration_pb2.Duration | None = ...,
+        zones: _abc.Iterable[_builtins.str] | None = ...,
+        load_timeout: _duration_pb2.Duration | None = ...,
+        load_backoff: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "restart_grace", b"restart_grace"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "moves_max", b"moves_max", "name", b"name", "restart_grace", b"restart_grace", "service", b"service", "shard_count", b"shard_count", "zones", b"zones"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "restart_grace", b"restart_grace"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "moves_max", b"moves_max", "name", b"name", "restart_grace", b"restart_grace", "service", b"service", "shard_count", b"shard_count", "zones", b"zones"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ShardSet = ShardSet
+Global___ShardSet: _TypeAlias = ShardSet  # noqa: Y015
 
-@typing.final
-class LoadFailure(google.protobuf.message.Message):
+@_typing.final
+class LoadFailure(_message.Message):
     """The last of a series of failed loads."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    FIRST_TIME_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_TIME_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The instance id of the member that could not load it."""
-    error: builtins.str
+    error: _builtins.str
     """That member's error; at most 256 bytes."""
-    count: builtins.int
+    count: _builtins.int
     """The length of the series: for a shard, its grants that have failed; for a member, its exclusions."""
-    @property
-    def first_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def first_time(self) -> _timestamp_pb2.Timestamp:
         """When the series began, according to the clocks of a quorum."""
 
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        instance_id: builtins.str = ...,
-        error: builtins.str = ...,
-        count: builtins.int = ...,
-        first_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        shard: _builtins.int = ...,
+        instance_id: _builtins.str = ...,
+        error: _builtins.str = ...,
+        count: _builtins.int = ...,
+        first_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["first_time", b"first_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "error", b"error", "first_time", b"first_time", "instance_id", b"instance_id", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["first_time", b"first_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "error", b"error", "first_time", b"first_time", "instance_id", b"instance_id", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadFailure = LoadFailure
+Global___LoadFailure: _TypeAlias = LoadFailure  # noqa: Y015
 
-@typing.final
-class Member(google.protobuf.message.Message):
+@_typing.final
+class Member(_message.Message):
     """An instance that has joined a set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _State:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _StateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Member._State.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _StateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Member._State.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         STATE_UNSPECIFIED: Member._State.ValueType  # 0
         """Never sent."""
         STATE_ACTIVE: Member._State.ValueType  # 1
@@ -196,42 +202,42 @@ class Member(google.protobuf.message.Message):
     draining.
     """
 
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    STATE_TIME_FIELD_NUMBER: builtins.int
-    REPORTS_LOADS_FIELD_NUMBER: builtins.int
-    FAILURE_FIELD_NUMBER: builtins.int
-    EXCLUDED_UNTIL_FIELD_NUMBER: builtins.int
-    instance_id: builtins.str
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    STATE_TIME_FIELD_NUMBER: _builtins.int
+    REPORTS_LOADS_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    EXCLUDED_UNTIL_FIELD_NUMBER: _builtins.int
+    instance_id: _builtins.str
     """The instance's id."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session with which it has joined."""
-    address: builtins.str
+    address: _builtins.str
     """The instance's address: `host:port`."""
-    zone: builtins.str
+    zone: _builtins.str
     """The instance's zone."""
-    weight: builtins.int
+    weight: _builtins.int
     """The instance's weight."""
-    state: global___Member.State.ValueType
+    state: Global___Member.State.ValueType
     """Its state."""
-    reports_loads: builtins.bool
+    reports_loads: _builtins.bool
     """Whether it reports the results of its loads. Otherwise they count as successful."""
-    @property
-    def state_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def state_time(self) -> _timestamp_pb2.Timestamp:
         """When that state began, according to the clocks of a quorum."""
 
-    @property
-    def failure(self) -> global___LoadFailure:
+    @_builtins.property
+    def failure(self) -> Global___LoadFailure:
         """Set if another member has loaded a shard that this one could not. After `excluded_until` it gets
         one shard at a time. This ends when it loads one, or needs none.
         """
 
-    @property
-    def excluded_until(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def excluded_until(self) -> _timestamp_pb2.Timestamp:
         """Set while it gets no shards because of `failure`, unless no other member can take them. It
         keeps those that it serves.
         """
@@ -239,34 +245,37 @@ class Member(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        instance_id: builtins.str = ...,
-        session_id: builtins.int = ...,
-        address: builtins.str = ...,
-        zone: builtins.str = ...,
-        weight: builtins.int = ...,
-        state: global___Member.State.ValueType = ...,
-        state_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        reports_loads: builtins.bool = ...,
-        failure: global___LoadFailure | None = ...,
-        excluded_until: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        instance_id: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        weight: _builtins.int = ...,
+        state: Global___Member.State.ValueType = ...,
+        state_time: _timestamp_pb2.Timestamp | None = ...,
+        reports_loads: _builtins.bool = ...,
+        failure: Global___LoadFailure | None = ...,
+        excluded_until: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["excluded_until", b"excluded_until", "failure", b"failure", "state_time", b"state_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "excluded_until", b"excluded_until", "failure", b"failure", "instance_id", b"instance_id", "reports_loads", b"reports_loads", "session_id", b"session_id", "state", b"state", "state_time", b"state_time", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["excluded_until", b"excluded_until", "failure", b"failure", "state_time", b"state_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "excluded_until", b"excluded_until", "failure", b"failure", "instance_id", b"instance_id", "reports_loads", b"reports_loads", "session_id", b"session_id", "state", b"state", "state_time", b"state_time", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Member = Member
+Global___Member: _TypeAlias = Member  # noqa: Y015
 
-@typing.final
-class Shard(google.protobuf.message.Message):
+@_typing.final
+class Shard(_message.Message):
     """A shard and its owner."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     class _State:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _StateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Shard._State.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _StateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Shard._State.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         STATE_UNSPECIFIED: Shard._State.ValueType  # 0
         """Never sent."""
         STATE_UNOWNED: Shard._State.ValueType  # 1
@@ -293,11 +302,11 @@ class Shard(google.protobuf.message.Message):
     """`owner` must stop serving it, flush it and release it. This step is never cancelled."""
 
     class _Load:
-        ValueType = typing.NewType("ValueType", builtins.int)
-        V: typing_extensions.TypeAlias = ValueType
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
 
-    class _LoadEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Shard._Load.ValueType], builtins.type):
-        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    class _LoadEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Shard._Load.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
         LOAD_UNSPECIFIED: Shard._Load.ValueType  # 0
         """It has no owner, or one that reports nothing, which counts as LOADED."""
         LOAD_LOADING: Shard._Load.ValueType  # 1
@@ -319,418 +328,472 @@ class Shard(google.protobuf.message.Message):
     LOAD_FAILED: Shard.Load.ValueType  # 3
     """The load has failed or timed out. The owner tries again until the shard moves on."""
 
-    NUMBER_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    NEXT_FIELD_NUMBER: builtins.int
-    NEXT_SESSION_ID_FIELD_NUMBER: builtins.int
-    PIN_FIELD_NUMBER: builtins.int
-    STATE_TIME_FIELD_NUMBER: builtins.int
-    LOAD_FIELD_NUMBER: builtins.int
-    FAILURE_FIELD_NUMBER: builtins.int
-    number: builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    NEXT_SESSION_ID_FIELD_NUMBER: _builtins.int
+    PIN_FIELD_NUMBER: _builtins.int
+    STATE_TIME_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
     """Its number, from 0."""
-    state: global___Shard.State.ValueType
+    state: Global___Shard.State.ValueType
     """Its state."""
-    owner: builtins.str
+    owner: _builtins.str
     """The instance id of its owner; empty if it is UNOWNED."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that holds its lock; 0 if it is UNOWNED."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The token of that grant; if it is UNOWNED, of the last one, or 0."""
-    next: builtins.str
+    next: _builtins.str
     """The instance id of the member that it moves to or waits for; may be empty."""
-    next_session_id: builtins.int
+    next_session_id: _builtins.int
     """The session of `next` in a move; otherwise 0."""
-    pin: builtins.str
+    pin: _builtins.str
     """The instance id that it is pinned to; may be empty."""
-    load: global___Shard.Load.ValueType
+    load: Global___Shard.Load.ValueType
     """The load under the present grant."""
-    @property
-    def state_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def state_time(self) -> _timestamp_pb2.Timestamp:
         """When its state began, according to the clocks of a quorum."""
 
-    @property
-    def failure(self) -> global___LoadFailure:
+    @_builtins.property
+    def failure(self) -> Global___LoadFailure:
         """Set from a failed load until a member has loaded it."""
 
     def __init__(
         self,
         *,
-        number: builtins.int = ...,
-        state: global___Shard.State.ValueType = ...,
-        owner: builtins.str = ...,
-        session_id: builtins.int = ...,
-        fencing_token: builtins.int = ...,
-        next: builtins.str = ...,
-        next_session_id: builtins.int = ...,
-        pin: builtins.str = ...,
-        state_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        load: global___Shard.Load.ValueType = ...,
-        failure: global___LoadFailure | None = ...,
+        number: _builtins.int = ...,
+        state: Global___Shard.State.ValueType = ...,
+        owner: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        fencing_token: _builtins.int = ...,
+        next: _builtins.str = ...,
+        next_session_id: _builtins.int = ...,
+        pin: _builtins.str = ...,
+        state_time: _timestamp_pb2.Timestamp | None = ...,
+        load: Global___Shard.Load.ValueType = ...,
+        failure: Global___LoadFailure | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["failure", b"failure", "state_time", b"state_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["failure", b"failure", "fencing_token", b"fencing_token", "load", b"load", "next", b"next", "next_session_id", b"next_session_id", "number", b"number", "owner", b"owner", "pin", b"pin", "session_id", b"session_id", "state", b"state", "state_time", b"state_time"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "state_time", b"state_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "fencing_token", b"fencing_token", "load", b"load", "next", b"next", "next_session_id", b"next_session_id", "number", b"number", "owner", b"owner", "pin", b"pin", "session_id", b"session_id", "state", b"state", "state_time", b"state_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Shard = Shard
+Global___Shard: _TypeAlias = Shard  # noqa: Y015
 
-@typing.final
-class DefineRequest(google.protobuf.message.Message):
+@_typing.final
+class DefineRequest(_message.Message):
     """Creates a set, or replaces its settings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SET_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    IF_NOT_EXISTS_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    SET_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    IF_NOT_EXISTS_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes retries safe: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`."""
-    if_not_exists: builtins.bool
+    if_not_exists: _builtins.bool
     """Leaves the settings of an existing set unchanged."""
-    @property
-    def set(self) -> global___ShardSet:
+    @_builtins.property
+    def set(self) -> Global___ShardSet:
         """The set. Required."""
 
     def __init__(
         self,
         *,
-        set: global___ShardSet | None = ...,
-        request_id: builtins.str = ...,
-        if_not_exists: builtins.bool = ...,
+        set: Global___ShardSet | None = ...,
+        request_id: _builtins.str = ...,
+        if_not_exists: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["set", b"set"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["if_not_exists", b"if_not_exists", "request_id", b"request_id", "set", b"set"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["set", b"set"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_not_exists", b"if_not_exists", "request_id", b"request_id", "set", b"set"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DefineRequest = DefineRequest
+Global___DefineRequest: _TypeAlias = DefineRequest  # noqa: Y015
 
-@typing.final
-class DefineResponse(google.protobuf.message.Message):
+@_typing.final
+class DefineResponse(_message.Message):
     """The response to a DefineRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SET_FIELD_NUMBER: builtins.int
-    CREATED_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    SET_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """Whether it is new."""
-    @property
-    def set(self) -> global___ShardSet:
+    @_builtins.property
+    def set(self) -> Global___ShardSet:
         """The set as it is now."""
 
     def __init__(
         self,
         *,
-        set: global___ShardSet | None = ...,
-        created: builtins.bool = ...,
+        set: Global___ShardSet | None = ...,
+        created: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["set", b"set"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "set", b"set"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["set", b"set"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "set", b"set"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DefineResponse = DefineResponse
+Global___DefineResponse: _TypeAlias = DefineResponse  # noqa: Y015
 
-@typing.final
-class DeleteRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRequest(_message.Message):
     """Deletes a set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in DefineRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRequest = DeleteRequest
+Global___DeleteRequest: _TypeAlias = DeleteRequest  # noqa: Y015
 
-@typing.final
-class DeleteResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteResponse(_message.Message):
     """The response to a DeleteRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResponse = DeleteResponse
+Global___DeleteResponse: _TypeAlias = DeleteResponse  # noqa: Y015
 
-@typing.final
-class JoinRequest(google.protobuf.message.Message):
+@_typing.final
+class JoinRequest(_message.Message):
     """Makes an instance a member of a set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REPORTS_LOADS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REPORTS_LOADS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The id of an instance of the set's service."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The session that the instance was registered with. Required."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in DefineRequest."""
-    reports_loads: builtins.bool
+    reports_loads: _builtins.bool
     """Promises to report the result of each load. After FEATURE_LEVEL_TOO_LOW, join without it; the
     first result that the cluster accepts has the same effect.
     """
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        session_id: builtins.int = ...,
-        request_id: builtins.str = ...,
-        reports_loads: builtins.bool = ...,
+        name: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+        reports_loads: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "name", b"name", "reports_loads", b"reports_loads", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_id", b"instance_id", "name", b"name", "reports_loads", b"reports_loads", "request_id", b"request_id", "session_id", b"session_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___JoinRequest = JoinRequest
+Global___JoinRequest: _TypeAlias = JoinRequest  # noqa: Y015
 
-@typing.final
-class JoinResponse(google.protobuf.message.Message):
+@_typing.final
+class JoinResponse(_message.Message):
     """The response to a JoinRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SET_FIELD_NUMBER: builtins.int
-    @property
-    def set(self) -> global___ShardSet:
+    SET_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def set(self) -> Global___ShardSet:
         """The set."""
 
     def __init__(
         self,
         *,
-        set: global___ShardSet | None = ...,
+        set: Global___ShardSet | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["set", b"set"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["set", b"set"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["set", b"set"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["set", b"set"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___JoinResponse = JoinResponse
+Global___JoinResponse: _TypeAlias = JoinResponse  # noqa: Y015
 
-@typing.final
-class Grant(google.protobuf.message.Message):
+@_typing.final
+class Grant(_message.Message):
     """One grant of a shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The grant's token."""
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        fencing_token: builtins.int = ...,
+        shard: _builtins.int = ...,
+        fencing_token: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fencing_token", b"fencing_token", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Grant = Grant
+Global___Grant: _TypeAlias = Grant  # noqa: Y015
 
-@typing.final
-class FailedLoad(google.protobuf.message.Message):
+@_typing.final
+class FailedLoad(_message.Message):
     """A grant whose load has failed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    FENCING_TOKEN_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    fencing_token: builtins.int
+    fencing_token: _builtins.int
     """The grant's token."""
-    error: builtins.str
+    error: _builtins.str
     """Why; at most 256 bytes, without a zero byte. Each reader of the set sees it."""
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        fencing_token: builtins.int = ...,
-        error: builtins.str = ...,
+        shard: _builtins.int = ...,
+        fencing_token: _builtins.int = ...,
+        error: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "fencing_token", b"fencing_token", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "fencing_token", b"fencing_token", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FailedLoad = FailedLoad
+Global___FailedLoad: _TypeAlias = FailedLoad  # noqa: Y015
 
-@typing.final
-class ReportRequest(google.protobuf.message.Message):
+@_typing.final
+class ReportRequest(_message.Message):
     """Reports steps of moves and results of loads; at most 256 in one request."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    SESSION_ID_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    RELEASED_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    LOADED_FIELD_NUMBER: builtins.int
-    FAILED_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    SESSION_ID_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    RELEASED_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LOADED_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
-    session_id: builtins.int
+    session_id: _builtins.int
     """The reporting member's session. Required."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in DefineRequest."""
-    @property
-    def ready(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def ready(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """PREPARING shards that it is ready to take, each with the token of the present owner."""
 
-    @property
-    def released(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def released(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Shards that it has stopped serving, each with its own token. They need not be RELEASING."""
 
-    @property
-    def loaded(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+    @_builtins.property
+    def loaded(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Shards that it has loaded, each with its own token."""
 
-    @property
-    def failed(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailedLoad]:
+    @_builtins.property
+    def failed(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailedLoad]:
         """Shards that it could not load. It keeps their grants."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        session_id: builtins.int = ...,
-        ready: collections.abc.Iterable[global___Grant] | None = ...,
-        released: collections.abc.Iterable[global___Grant] | None = ...,
-        request_id: builtins.str = ...,
-        loaded: collections.abc.Iterable[global___Grant] | None = ...,
-        failed: collections.abc.Iterable[global___FailedLoad] | None = ...,
+        name: _builtins.str = ...,
+        session_id: _builtins.int = ...,
+        ready: _abc.Iterable[Global___Grant] | None = ...,
+        released: _abc.Iterable[Global___Grant] | None = ...,
+        request_id: _builtins.str = ...,
+        loaded: _abc.Iterable[Global___Grant] | None = ...,
+        failed: _abc.Iterable[Global___FailedLoad] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failed", b"failed", "loaded", b"loaded", "name", b"name", "ready", b"ready", "released", b"released", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "loaded", b"loaded", "name", b"name", "ready", b"ready", "released", b"released", "request_id", b"request_id", "session_id", b"session_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportRequest = ReportRequest
+Global___ReportRequest: _TypeAlias = ReportRequest  # noqa: Y015
 
-@typing.final
-class ReportResponse(google.protobuf.message.Message):
+@_typing.final
+class ReportResponse(_message.Message):
     """The response to a ReportRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    IGNORED_FIELD_NUMBER: builtins.int
-    @property
-    def ignored(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    IGNORED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ignored(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The shards whose steps no longer applied."""
 
     def __init__(
         self,
         *,
-        ignored: collections.abc.Iterable[builtins.int] | None = ...,
+        ignored: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ignored", b"ignored"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored", b"ignored"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportResponse = ReportResponse
+Global___ReportResponse: _TypeAlias = ReportResponse  # noqa: Y015
 
-@typing.final
-class PinRequest(google.protobuf.message.Message):
+@_typing.final
+class PinRequest(_message.Message):
     """Pins a shard. It moves to that member whenever the member is active or on standby, and does not
     count towards the member's share.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
-    shard: builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    instance_id: builtins.str
+    instance_id: _builtins.str
     """The member's instance id; empty removes the pin."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in DefineRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        shard: builtins.int = ...,
-        instance_id: builtins.str = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        shard: _builtins.int = ...,
+        instance_id: _builtins.str = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "name", b"name", "request_id", b"request_id", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance_id", b"instance_id", "name", b"name", "request_id", b"request_id", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PinRequest = PinRequest
+Global___PinRequest: _TypeAlias = PinRequest  # noqa: Y015
 
-@typing.final
-class PinResponse(google.protobuf.message.Message):
+@_typing.final
+class PinResponse(_message.Message):
     """The response to a PinRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PinResponse = PinResponse
+Global___PinResponse: _TypeAlias = PinResponse  # noqa: Y015
 
-@typing.final
-class DescribeRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeRequest(_message.Message):
     """Requests a set with its members and a page of its shards."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    FIRST_SHARD_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    FIRST_SHARD_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    first_shard: builtins.int
+    first_shard: _builtins.int
     """The number of the first shard to return."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stale: builtins.bool = ...,
-        first_shard: builtins.int = ...,
+        name: _builtins.str = ...,
+        stale: _builtins.bool = ...,
+        first_shard: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_shard", b"first_shard", "name", b"name", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_shard", b"first_shard", "name", b"name", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeRequest = DescribeRequest
+Global___DescribeRequest: _TypeAlias = DescribeRequest  # noqa: Y015
 
-@typing.final
-class DescribeResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeResponse(_message.Message):
     """The response to a DescribeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SET_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    SET_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The coordination revision at the time of the read."""
-    @property
-    def set(self) -> global___ShardSet:
+    @_builtins.property
+    def set(self) -> Global___ShardSet:
         """The set."""
 
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
         """Its members, ordered by instance id."""
 
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Shard]:
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___Shard]:
         """Its shards from `first_shard` on, without gaps, until the response has 3 MiB. Only ids of
         hundreds of bytes make that fewer than all.
         """
@@ -738,207 +801,233 @@ class DescribeResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        set: global___ShardSet | None = ...,
-        members: collections.abc.Iterable[global___Member] | None = ...,
-        shards: collections.abc.Iterable[global___Shard] | None = ...,
-        revision: builtins.int = ...,
+        set: Global___ShardSet | None = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        shards: _abc.Iterable[Global___Shard] | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["set", b"set"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["members", b"members", "revision", b"revision", "set", b"set", "shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["set", b"set"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members", "revision", b"revision", "set", b"set", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeResponse = DescribeResponse
+Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Requests a list of sets."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only sets whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most sets in the response; 0 is all."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page; empty for the first page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """The response to a ListRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STATUSES_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    SETS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STATUSES_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Requests the next page; empty on the last one."""
-    @property
-    def sets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ShardSet]:
+    @_builtins.property
+    def sets(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardSet]:
         """The sets, ordered by name."""
 
-    @property
-    def statuses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SetStatus]:
+    @_builtins.property
+    def statuses(self) -> _containers.RepeatedCompositeFieldContainer[Global___SetStatus]:
         """The status of each of `sets`, in the same order."""
 
     def __init__(
         self,
         *,
-        sets: collections.abc.Iterable[global___ShardSet] | None = ...,
-        next_page_token: builtins.str = ...,
-        statuses: collections.abc.Iterable[global___SetStatus] | None = ...,
+        sets: _abc.Iterable[Global___ShardSet] | None = ...,
+        next_page_token: _builtins.str = ...,
+        statuses: _abc.Iterable[Global___SetStatus] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "sets", b"sets", "statuses", b"statuses"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "sets", b"sets", "statuses", b"statuses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class SetStatus(google.protobuf.message.Message):
+@_typing.final
+class SetStatus(_message.Message):
     """What a set lacks, as of the cluster's last decision on it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_COUNT_FIELD_NUMBER: builtins.int
-    UNOWNED_COUNT_FIELD_NUMBER: builtins.int
-    LOADING_COUNT_FIELD_NUMBER: builtins.int
-    FAILED_COUNT_FIELD_NUMBER: builtins.int
-    FAILING_MEMBER_COUNT_FIELD_NUMBER: builtins.int
-    FAILURE_FIELD_NUMBER: builtins.int
-    member_count: builtins.int
+    MEMBER_COUNT_FIELD_NUMBER: _builtins.int
+    UNOWNED_COUNT_FIELD_NUMBER: _builtins.int
+    LOADING_COUNT_FIELD_NUMBER: _builtins.int
+    FAILED_COUNT_FIELD_NUMBER: _builtins.int
+    FAILING_MEMBER_COUNT_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    member_count: _builtins.int
     """The number of its members, including absent ones."""
-    unowned_count: builtins.int
+    unowned_count: _builtins.int
     """The number of shards without an owner."""
-    loading_count: builtins.int
+    loading_count: _builtins.int
     """The number of shards that are being loaded, and have no `failure`."""
-    failed_count: builtins.int
+    failed_count: _builtins.int
     """The number of shards with a `failure`."""
-    failing_member_count: builtins.int
+    failing_member_count: _builtins.int
     """The number of members with a `failure` that are neither absent nor draining."""
-    @property
-    def failure(self) -> global___LoadFailure:
+    @_builtins.property
+    def failure(self) -> Global___LoadFailure:
         """The failure of one of those shards, or else of one of those members."""
 
     def __init__(
         self,
         *,
-        member_count: builtins.int = ...,
-        unowned_count: builtins.int = ...,
-        loading_count: builtins.int = ...,
-        failed_count: builtins.int = ...,
-        failing_member_count: builtins.int = ...,
-        failure: global___LoadFailure | None = ...,
+        member_count: _builtins.int = ...,
+        unowned_count: _builtins.int = ...,
+        loading_count: _builtins.int = ...,
+        failed_count: _builtins.int = ...,
+        failing_member_count: _builtins.int = ...,
+        failure: Global___LoadFailure | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["failure", b"failure"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["failed_count", b"failed_count", "failing_member_count", b"failing_member_count", "failure", b"failure", "loading_count", b"loading_count", "member_count", b"member_count", "unowned_count", b"unowned_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_count", b"failed_count", "failing_member_count", b"failing_member_count", "failure", b"failure", "loading_count", b"loading_count", "member_count", b"member_count", "unowned_count", b"unowned_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetStatus = SetStatus
+Global___SetStatus: _TypeAlias = SetStatus  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Subscribes to the changes of a set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The set's name."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class ShardEvent(google.protobuf.message.Message):
+@_typing.final
+class ShardEvent(_message.Message):
     """A change of a set, a member or a shard. Each has the whole new value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SET_FIELD_NUMBER: builtins.int
-    MEMBER_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    REMOVED_MEMBER_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    removed_member: builtins.str
+    SET_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    REMOVED_MEMBER_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    removed_member: _builtins.str
     """The instance id of a member that was removed."""
-    deleted: builtins.bool
+    deleted: _builtins.bool
     """The set was deleted: forget all its members and shards."""
-    @property
-    def set(self) -> global___ShardSet:
+    @_builtins.property
+    def set(self) -> Global___ShardSet:
         """The set's settings."""
 
-    @property
-    def member(self) -> global___Member:
+    @_builtins.property
+    def member(self) -> Global___Member:
         """A member."""
 
-    @property
-    def shard(self) -> global___Shard:
+    @_builtins.property
+    def shard(self) -> Global___Shard:
         """A shard. One that was never sent is UNOWNED."""
 
     def __init__(
         self,
         *,
-        set: global___ShardSet | None = ...,
-        member: global___Member | None = ...,
-        shard: global___Shard | None = ...,
-        removed_member: builtins.str = ...,
-        deleted: builtins.bool = ...,
+        set: Global___ShardSet | None = ...,
+        member: Global___Member | None = ...,
+        shard: Global___Shard | None = ...,
+        removed_member: _builtins.str = ...,
+        deleted: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["change", b"change", "deleted", b"deleted", "member", b"member", "removed_member", b"removed_member", "set", b"set", "shard", b"shard"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["change", b"change", "deleted", b"deleted", "member", b"member", "removed_member", b"removed_member", "set", b"set", "shard", b"shard"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["set", "member", "shard", "removed_member", "deleted"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "deleted", b"deleted", "member", b"member", "removed_member", b"removed_member", "set", b"set", "shard", b"shard"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "deleted", b"deleted", "member", b"member", "removed_member", b"removed_member", "set", b"set", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["set", "member", "shard", "removed_member", "deleted"]  # noqa: Y015
+    _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
-global___ShardEvent = ShardEvent
+Global___ShardEvent: _TypeAlias = ShardEvent  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """A batch of changes, or a marker."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    FELL_BEHIND_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    FELL_BEHIND_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """All changes up to this revision have been delivered. The changes of one large revision can span
     several responses; only the last of them has that revision.
     """
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Set each time the stream has caught up with the newest change."""
-    fell_behind: builtins.bool
+    fell_behind: _builtins.bool
     """Set if this reader was too slow and continues from stored history. No change is lost."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ShardEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardEvent]:
         """First the set, its members and its shards, then the changes in revision order."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___ShardEvent] | None = ...,
-        revision: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        fell_behind: builtins.bool = ...,
+        events: _abc.Iterable[Global___ShardEvent] | None = ...,
+        revision: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        fell_behind: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "fell_behind", b"fell_behind", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015

@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import shard_pb2 as quorate_dot_shard_dot_v1_dot_shard__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/shard/v1/shard_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/shard/v1/shard_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class ShardServiceStub(object):
+class ShardServiceStub:
     """Assigns shards to the instances of a service, and hands them over when the instances change.
 
     The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the
@@ -95,7 +95,7 @@ class ShardServiceStub(object):
                 _registered_method=True)
 
 
-class ShardServiceServicer(object):
+class ShardServiceServicer:
     """Assigns shards to the instances of a service, and hands them over when the instances change.
 
     The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the
@@ -231,7 +231,7 @@ def add_ShardServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ShardService(object):
+class ShardService:
     """Assigns shards to the instances of a service, and hands them over when the instances change.
 
     The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the

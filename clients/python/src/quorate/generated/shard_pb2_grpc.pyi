@@ -3,19 +3,28 @@
 isort:skip_file
 Shard assignment: each shard of a set has one owner among the instances of a service."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.shard_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import shard_pb2 as _shard_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ShardServiceStub:
     """Assigns shards to the instances of a service, and hands them over when the instances change.
@@ -39,68 +48,41 @@ class ShardServiceStub:
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Define: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DefineRequest,
-        quorate.generated.shard_pb2.DefineResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ShardServiceAsyncStub: ...
+    Define: _grpc.UnaryUnaryMultiCallable[_shard_pb2.DefineRequest, _shard_pb2.DefineResponse]
     """Creates a set, or replaces its settings. ALREADY_EXISTS (SHARD_SET_EXISTS) if it has another
     service or number of shards. A cluster has at most 256 sets, and a service at most 16:
     FAILED_PRECONDITION (SHARD_LIMIT).
     """
-
-    Delete: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DeleteRequest,
-        quorate.generated.shard_pb2.DeleteResponse,
-    ]
+    Delete: _grpc.UnaryUnaryMultiCallable[_shard_pb2.DeleteRequest, _shard_pb2.DeleteResponse]
     """Deletes a set. FAILED_PRECONDITION (SHARD_SET_IN_USE) while a member is present or one of its
     locks is held or in its lock delay.
     """
-
-    Join: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.JoinRequest,
-        quorate.generated.shard_pb2.JoinResponse,
-    ]
+    Join: _grpc.UnaryUnaryMultiCallable[_shard_pb2.JoinRequest, _shard_pb2.JoinResponse]
     """Makes an instance a member, for as long as it is registered with this session. NOT_FOUND if the
     instance or the session does not exist; FAILED_PRECONDITION (INSTANCE_REPLACED) if the instance
     is bound to another session, and (SHARD_LIMIT) if the set has 1,024 members.
     """
-
-    Report: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.ReportRequest,
-        quorate.generated.shard_pb2.ReportResponse,
-    ]
+    Report: _grpc.UnaryUnaryMultiCallable[_shard_pb2.ReportRequest, _shard_pb2.ReportResponse]
     """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
     report can be repeated.
     """
-
-    Pin: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.PinRequest,
-        quorate.generated.shard_pb2.PinResponse,
-    ]
+    Pin: _grpc.UnaryUnaryMultiCallable[_shard_pb2.PinRequest, _shard_pb2.PinResponse]
     """Pins a shard to a member, or removes the pin. NOT_FOUND (INSTANCE_NOT_FOUND) if the instance is
     no member.
     """
-
-    Describe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DescribeRequest,
-        quorate.generated.shard_pb2.DescribeResponse,
-    ]
+    Describe: _grpc.UnaryUnaryMultiCallable[_shard_pb2.DescribeRequest, _shard_pb2.DescribeResponse]
     """Returns a set with its members and shards."""
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.ListRequest,
-        quorate.generated.shard_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_shard_pb2.ListRequest, _shard_pb2.ListResponse]
     """Returns a page of the sets."""
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        quorate.generated.shard_pb2.WatchRequest,
-        quorate.generated.shard_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_shard_pb2.WatchRequest, _shard_pb2.WatchResponse]
     """Streams a set, its members and its shards: a snapshot, then each change."""
 
-class ShardServiceAsyncStub:
+@_typing.type_check_only
+class ShardServiceAsyncStub(ShardServiceStub):
     """Assigns shards to the instances of a service, and hands them over when the instances change.
 
     The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the
@@ -122,67 +104,37 @@ class ShardServiceAsyncStub:
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
-    Define: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DefineRequest,
-        quorate.generated.shard_pb2.DefineResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Define: _aio.UnaryUnaryMultiCallable[_shard_pb2.DefineRequest, _shard_pb2.DefineResponse]  # type: ignore[assignment]
     """Creates a set, or replaces its settings. ALREADY_EXISTS (SHARD_SET_EXISTS) if it has another
     service or number of shards. A cluster has at most 256 sets, and a service at most 16:
     FAILED_PRECONDITION (SHARD_LIMIT).
     """
-
-    Delete: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DeleteRequest,
-        quorate.generated.shard_pb2.DeleteResponse,
-    ]
+    Delete: _aio.UnaryUnaryMultiCallable[_shard_pb2.DeleteRequest, _shard_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes a set. FAILED_PRECONDITION (SHARD_SET_IN_USE) while a member is present or one of its
     locks is held or in its lock delay.
     """
-
-    Join: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.JoinRequest,
-        quorate.generated.shard_pb2.JoinResponse,
-    ]
+    Join: _aio.UnaryUnaryMultiCallable[_shard_pb2.JoinRequest, _shard_pb2.JoinResponse]  # type: ignore[assignment]
     """Makes an instance a member, for as long as it is registered with this session. NOT_FOUND if the
     instance or the session does not exist; FAILED_PRECONDITION (INSTANCE_REPLACED) if the instance
     is bound to another session, and (SHARD_LIMIT) if the set has 1,024 members.
     """
-
-    Report: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.ReportRequest,
-        quorate.generated.shard_pb2.ReportResponse,
-    ]
+    Report: _aio.UnaryUnaryMultiCallable[_shard_pb2.ReportRequest, _shard_pb2.ReportResponse]  # type: ignore[assignment]
     """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
     report can be repeated.
     """
-
-    Pin: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.PinRequest,
-        quorate.generated.shard_pb2.PinResponse,
-    ]
+    Pin: _aio.UnaryUnaryMultiCallable[_shard_pb2.PinRequest, _shard_pb2.PinResponse]  # type: ignore[assignment]
     """Pins a shard to a member, or removes the pin. NOT_FOUND (INSTANCE_NOT_FOUND) if the instance is
     no member.
     """
-
-    Describe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.DescribeRequest,
-        quorate.generated.shard_pb2.DescribeResponse,
-    ]
+    Describe: _aio.UnaryUnaryMultiCallable[_shard_pb2.DescribeRequest, _shard_pb2.DescribeResponse]  # type: ignore[assignment]
     """Returns a set with its members and shards."""
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.shard_pb2.ListRequest,
-        quorate.generated.shard_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_shard_pb2.ListRequest, _shard_pb2.ListResponse]  # type: ignore[assignment]
     """Returns a page of the sets."""
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.shard_pb2.WatchRequest,
-        quorate.generated.shard_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_shard_pb2.WatchRequest, _shard_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams a set, its members and its shards: a snapshot, then each change."""
 
-class ShardServiceServicer(metaclass=abc.ABCMeta):
+class ShardServiceServicer(metaclass=_abc_1.ABCMeta):
     """Assigns shards to the instances of a service, and hands them over when the instances change.
 
     The shard of a key is `xxh3_64(key) % shard_count`, with seed 0. Shard N of the set SET is the
@@ -204,80 +156,80 @@ class ShardServiceServicer(metaclass=abc.ABCMeta):
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Define(
         self,
-        request: quorate.generated.shard_pb2.DefineRequest,
+        request: _shard_pb2.DefineRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.DefineResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.DefineResponse]]:
+    ) -> _typing.Union[_shard_pb2.DefineResponse, _abc.Awaitable[_shard_pb2.DefineResponse]]:
         """Creates a set, or replaces its settings. ALREADY_EXISTS (SHARD_SET_EXISTS) if it has another
         service or number of shards. A cluster has at most 256 sets, and a service at most 16:
         FAILED_PRECONDITION (SHARD_LIMIT).
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Delete(
         self,
-        request: quorate.generated.shard_pb2.DeleteRequest,
+        request: _shard_pb2.DeleteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.DeleteResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.DeleteResponse]]:
+    ) -> _typing.Union[_shard_pb2.DeleteResponse, _abc.Awaitable[_shard_pb2.DeleteResponse]]:
         """Deletes a set. FAILED_PRECONDITION (SHARD_SET_IN_USE) while a member is present or one of its
         locks is held or in its lock delay.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Join(
         self,
-        request: quorate.generated.shard_pb2.JoinRequest,
+        request: _shard_pb2.JoinRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.JoinResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.JoinResponse]]:
+    ) -> _typing.Union[_shard_pb2.JoinResponse, _abc.Awaitable[_shard_pb2.JoinResponse]]:
         """Makes an instance a member, for as long as it is registered with this session. NOT_FOUND if the
         instance or the session does not exist; FAILED_PRECONDITION (INSTANCE_REPLACED) if the instance
         is bound to another session, and (SHARD_LIMIT) if the set has 1,024 members.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Report(
         self,
-        request: quorate.generated.shard_pb2.ReportRequest,
+        request: _shard_pb2.ReportRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.ReportResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.ReportResponse]]:
+    ) -> _typing.Union[_shard_pb2.ReportResponse, _abc.Awaitable[_shard_pb2.ReportResponse]]:
         """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
         report can be repeated.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Pin(
         self,
-        request: quorate.generated.shard_pb2.PinRequest,
+        request: _shard_pb2.PinRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.PinResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.PinResponse]]:
+    ) -> _typing.Union[_shard_pb2.PinResponse, _abc.Awaitable[_shard_pb2.PinResponse]]:
         """Pins a shard to a member, or removes the pin. NOT_FOUND (INSTANCE_NOT_FOUND) if the instance is
         no member.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Describe(
         self,
-        request: quorate.generated.shard_pb2.DescribeRequest,
+        request: _shard_pb2.DescribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.DescribeResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.DescribeResponse]]:
+    ) -> _typing.Union[_shard_pb2.DescribeResponse, _abc.Awaitable[_shard_pb2.DescribeResponse]]:
         """Returns a set with its members and shards."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.shard_pb2.ListRequest,
+        request: _shard_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.shard_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.ListResponse]]:
+    ) -> _typing.Union[_shard_pb2.ListResponse, _abc.Awaitable[_shard_pb2.ListResponse]]:
         """Returns a page of the sets."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: quorate.generated.shard_pb2.WatchRequest,
+        request: _shard_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.shard_pb2.WatchResponse], collections.abc.AsyncIterator[quorate.generated.shard_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_shard_pb2.WatchResponse], _abc.AsyncIterator[_shard_pb2.WatchResponse]]:
         """Streams a set, its members and its shards: a snapshot, then each change."""
 
-def add_ShardServiceServicer_to_server(servicer: ShardServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ShardServiceServicer_to_server(servicer: ShardServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

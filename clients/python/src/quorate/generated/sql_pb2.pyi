@@ -3,31 +3,31 @@
 isort:skip_file
 SQL over event streams: sources, views, continuous queries, and queries that run in the cluster."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.duration_pb2
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import quorate.generated.event_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import duration_pb2 as _duration_pb2
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import event_pb2 as _event_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _ChangeKind:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ChangeKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ChangeKind.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ChangeKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ChangeKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     CHANGE_KIND_UNSPECIFIED: _ChangeKind.ValueType  # 0
     """Never used."""
     CHANGE_KIND_INSERT: _ChangeKind.ValueType  # 1
@@ -52,14 +52,14 @@ CHANGE_KIND_UPDATE_AFTER: ChangeKind.ValueType  # 3
 """`+U`: the row is added by an update."""
 CHANGE_KIND_DELETE: ChangeKind.ValueType  # 4
 """`-D`: the row is removed."""
-global___ChangeKind = ChangeKind
+Global___ChangeKind: _TypeAlias = ChangeKind  # noqa: Y015
 
 class _ObjectKind:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ObjectKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ObjectKind.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ObjectKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ObjectKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     OBJECT_KIND_UNSPECIFIED: _ObjectKind.ValueType  # 0
     """No particular kind."""
     OBJECT_KIND_SOURCE: _ObjectKind.ValueType  # 1
@@ -84,14 +84,14 @@ OBJECT_KIND_QUERY: ObjectKind.ValueType  # 3
 """A persistent query."""
 OBJECT_KIND_MATERIALIZED_VIEW: ObjectKind.ValueType  # 4
 """A materialized view: a persistent query whose current rows are stored by their key."""
-global___ObjectKind = ObjectKind
+Global___ObjectKind: _TypeAlias = ObjectKind  # noqa: Y015
 
 class _QueryState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _QueryStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_QueryState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _QueryStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_QueryState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     QUERY_STATE_UNSPECIFIED: _QueryState.ValueType  # 0
     """Never used."""
     QUERY_STATE_STARTING: _QueryState.ValueType  # 1
@@ -112,917 +112,1010 @@ QUERY_STATE_RUNNING: QueryState.ValueType  # 2
 """A node runs it."""
 QUERY_STATE_PAUSED: QueryState.ValueType  # 3
 """It waits for RESUME QUERY, for memory or for disk space; `reason` says which."""
-global___QueryState = QueryState
+Global___QueryState: _TypeAlias = QueryState  # noqa: Y015
 
-@typing.final
-class ExecuteRequest(google.protobuf.message.Message):
+@_typing.final
+class ExecuteRequest(_message.Message):
     """Runs a statement."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SQL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    INCLUDE_LATE_FIELD_NUMBER: builtins.int
-    TEMPORARIES_FIELD_NUMBER: builtins.int
-    RESUME_TOKEN_FIELD_NUMBER: builtins.int
-    INFERRED_FIELD_NUMBER: builtins.int
-    PARAMETERS_FIELD_NUMBER: builtins.int
-    MIN_POSITION_FIELD_NUMBER: builtins.int
-    sql: builtins.str
+    SQL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    INCLUDE_LATE_FIELD_NUMBER: _builtins.int
+    TEMPORARIES_FIELD_NUMBER: _builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    INFERRED_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
+    MIN_POSITION_FIELD_NUMBER: _builtins.int
+    sql: _builtins.str
     """One statement; at most 64 KiB."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries of a statement that changes something safe; as in event.v1.AppendRequest."""
-    include_late: builtins.bool
+    include_late: _builtins.bool
     """Also sends the events that the query drops as late."""
-    resume_token: builtins.bytes
+    resume_token: _builtins.bytes
     """Continues an interrupted EMIT CHANGES after the response that had this token, on any node. Repeat
     the other fields. A header is sent again, but no row or late event. The call fails with
     FAILED_PRECONDITION or OUT_OF_RANGE if the result could have a gap or a repeated row.
     """
-    min_position: builtins.int
+    min_position: _builtins.int
     """A SELECT waits until each materialized view that it reads includes the event at this position."""
-    @property
-    def temporaries(self) -> global___Temporaries:
+    @_builtins.property
+    def temporaries(self) -> Global___Temporaries:
         """The temporary sources and views of the caller's script. If unset, none can be created."""
 
-    @property
-    def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def inferred(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With `resume_token`: `inferred` of the first header."""
 
-    @property
-    def parameters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Parameter]:
+    @_builtins.property
+    def parameters(self) -> _containers.RepeatedCompositeFieldContainer[Global___Parameter]:
         """The values of the statement's placeholders; at most 1,000. Only a SELECT or EXPLAIN can have any."""
 
     def __init__(
         self,
         *,
-        sql: builtins.str = ...,
-        request_id: builtins.str = ...,
-        include_late: builtins.bool = ...,
-        temporaries: global___Temporaries | None = ...,
-        resume_token: builtins.bytes = ...,
-        inferred: collections.abc.Iterable[builtins.str] | None = ...,
-        parameters: collections.abc.Iterable[global___Parameter] | None = ...,
-        min_position: builtins.int = ...,
+        sql: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        include_late: _builtins.bool = ...,
+        temporaries: Global___Temporaries | None = ...,
+        resume_token: _builtins.bytes = ...,
+        inferred: _abc.Iterable[_builtins.str] | None = ...,
+        parameters: _abc.Iterable[Global___Parameter] | None = ...,
+        min_position: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["temporaries", b"temporaries"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["include_late", b"include_late", "inferred", b"inferred", "min_position", b"min_position", "parameters", b"parameters", "request_id", b"request_id", "resume_token", b"resume_token", "sql", b"sql", "temporaries", b"temporaries"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["temporaries", b"temporaries"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["include_late", b"include_late", "inferred", b"inferred", "min_position", b"min_position", "parameters", b"parameters", "request_id", b"request_id", "resume_token", b"resume_token", "sql", b"sql", "temporaries", b"temporaries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExecuteRequest = ExecuteRequest
+Global___ExecuteRequest: _TypeAlias = ExecuteRequest  # noqa: Y015
 
-@typing.final
-class Parameter(google.protobuf.message.Message):
+@_typing.final
+class Parameter(_message.Message):
     """The value of a placeholder."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name of `:name`. If empty, the nth such parameter is the value of the nth `?`, or of `$n`."""
-    @property
-    def value(self) -> global___Value:
+    @_builtins.property
+    def value(self) -> Global___Value:
         """The value."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: global___Value | None = ...,
+        name: _builtins.str = ...,
+        value: Global___Value | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Parameter = Parameter
+Global___Parameter: _TypeAlias = Parameter  # noqa: Y015
 
-@typing.final
-class Value(google.protobuf.message.Message):
+@_typing.final
+class Value(_message.Message):
     """A value of SQL."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BOOL_VALUE_FIELD_NUMBER: builtins.int
-    INT_VALUE_FIELD_NUMBER: builtins.int
-    DOUBLE_VALUE_FIELD_NUMBER: builtins.int
-    STRING_VALUE_FIELD_NUMBER: builtins.int
-    BYTES_VALUE_FIELD_NUMBER: builtins.int
-    DECIMAL_VALUE_FIELD_NUMBER: builtins.int
-    TIMESTAMP_VALUE_FIELD_NUMBER: builtins.int
-    DATE_VALUE_FIELD_NUMBER: builtins.int
-    INTERVAL_VALUE_FIELD_NUMBER: builtins.int
-    TIME_VALUE_FIELD_NUMBER: builtins.int
-    UNTYPED_VALUE_FIELD_NUMBER: builtins.int
-    bool_value: builtins.bool
+    BOOL_VALUE_FIELD_NUMBER: _builtins.int
+    INT_VALUE_FIELD_NUMBER: _builtins.int
+    DOUBLE_VALUE_FIELD_NUMBER: _builtins.int
+    STRING_VALUE_FIELD_NUMBER: _builtins.int
+    BYTES_VALUE_FIELD_NUMBER: _builtins.int
+    DECIMAL_VALUE_FIELD_NUMBER: _builtins.int
+    TIMESTAMP_VALUE_FIELD_NUMBER: _builtins.int
+    DATE_VALUE_FIELD_NUMBER: _builtins.int
+    INTERVAL_VALUE_FIELD_NUMBER: _builtins.int
+    TIME_VALUE_FIELD_NUMBER: _builtins.int
+    UNTYPED_VALUE_FIELD_NUMBER: _builtins.int
+    bool_value: _builtins.bool
     """A BOOLEAN."""
-    int_value: builtins.int
+    int_value: _builtins.int
     """An integer."""
-    double_value: builtins.float
+    double_value: _builtins.float
     """A DOUBLE."""
-    string_value: builtins.str
+    string_value: _builtins.str
     """A STRING."""
-    bytes_value: builtins.bytes
+    bytes_value: _builtins.bytes
     """BYTES."""
-    decimal_value: builtins.str
+    decimal_value: _builtins.str
     """A DECIMAL, such as `12.50`."""
-    date_value: builtins.str
+    date_value: _builtins.str
     """A DATE, such as `2026-12-31`."""
-    time_value: builtins.str
+    time_value: _builtins.str
     """A TIME, such as `16:40:00`."""
-    untyped_value: builtins.str
+    untyped_value: _builtins.str
     """Text without a type, as from a command line or a URL. It gets the type of its context."""
-    @property
-    def timestamp_value(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def timestamp_value(self) -> _timestamp_pb2.Timestamp:
         """A TIMESTAMP."""
 
-    @property
-    def interval_value(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def interval_value(self) -> _duration_pb2.Duration:
         """An INTERVAL, in whole milliseconds."""
 
     def __init__(
         self,
         *,
-        bool_value: builtins.bool = ...,
-        int_value: builtins.int = ...,
-        double_value: builtins.float = ...,
-        string_value: builtins.str = ...,
-        bytes_value: builtins.bytes = ...,
-        decimal_value: builtins.str = ...,
-        timestamp_value: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        date_value: builtins.str = ...,
-        interval_value: google.protobuf.duration_pb2.Duration | None = ...,
-        time_value: builtins.str = ...,
-        untyped_value: builtins.str = ...,
+        bool_value: _builtins.bool = ...,
+        int_value: _builtins.int = ...,
+        double_value: _builtins.float = ...,
+        string_value: _builtins.str = ...,
+        bytes_value: _builtins.bytes = ...,
+        decimal_value: _builtins.str = ...,
+        timestamp_value: _timestamp_pb2.Timestamp | None = ...,
+        date_value: _builtins.str = ...,
+        interval_value: _duration_pb2.Duration | None = ...,
+        time_value: _builtins.str = ...,
+        untyped_value: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["bool_value", "int_value", "double_value", "string_value", "bytes_value", "decimal_value", "timestamp_value", "date_value", "interval_value", "time_value", "untyped_value"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["bool_value", "int_value", "double_value", "string_value", "bytes_value", "decimal_value", "timestamp_value", "date_value", "interval_value", "time_value", "untyped_value"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
-global___Value = Value
+Global___Value: _TypeAlias = Value  # noqa: Y015
 
-@typing.final
-class GetRowsRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRowsRequest(_message.Message):
     """Requests a page of the rows of a materialized view."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VIEW_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    MIN_POSITION_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    view: builtins.str
+    VIEW_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    MIN_POSITION_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    view: _builtins.str
     """The view's name."""
-    min_position: builtins.int
+    min_position: _builtins.int
     """Waits until the view includes the event at this position, such as that of the caller's last append."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most rows in the page; 0 or more than 1,000 means 1,000. A page also ends after 1 MiB."""
-    page_token: builtins.bytes
+    page_token: _builtins.bytes
     """The `next_page_token` of the previous page. Each page is of its own position."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
-    @property
-    def key(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Value]:
+    @_builtins.property
+    def key(self) -> _containers.RepeatedCompositeFieldContainer[Global___Value]:
         """The values of the key's first columns; none for all rows."""
 
     def __init__(
         self,
         *,
-        view: builtins.str = ...,
-        key: collections.abc.Iterable[global___Value] | None = ...,
-        min_position: builtins.int = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.bytes = ...,
-        stale: builtins.bool = ...,
+        view: _builtins.str = ...,
+        key: _abc.Iterable[Global___Value] | None = ...,
+        min_position: _builtins.int = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.bytes = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "min_position", b"min_position", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale", "view", b"view"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "min_position", b"min_position", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale", "view", b"view"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRowsRequest = GetRowsRequest
+Global___GetRowsRequest: _TypeAlias = GetRowsRequest  # noqa: Y015
 
-@typing.final
-class GetRowsResponse(google.protobuf.message.Message):
+@_typing.final
+class GetRowsResponse(_message.Message):
     """A page of the rows of a materialized view, all of one position."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    COLUMNS_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    LOG_TIME_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    NOTES_FIELD_NUMBER: builtins.int
-    OMISSIONS_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    COLUMNS_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    LOG_TIME_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    OMISSIONS_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """The rows are the result of the events up to and including this position."""
-    next_page_token: builtins.bytes
+    next_page_token: _builtins.bytes
     """Empty if this is the last page."""
-    @property
-    def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
+    @_builtins.property
+    def columns(self) -> _containers.RepeatedCompositeFieldContainer[Global___Column]:
         """The view's columns, in order."""
 
-    @property
-    def rows(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Each row as a JSON object, in the order of the key."""
 
-    @property
-    def log_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def log_time(self) -> _timestamp_pb2.Timestamp:
         """The log time at which that result held."""
 
-    @property
-    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What the reader should know, such as why the view is paused."""
 
-    @property
-    def omissions(self) -> global___Omissions:
+    @_builtins.property
+    def omissions(self) -> Global___Omissions:
         """What the rows lack. `notes` has the same as text."""
 
     def __init__(
         self,
         *,
-        columns: collections.abc.Iterable[global___Column] | None = ...,
-        rows: collections.abc.Iterable[builtins.str] | None = ...,
-        position: builtins.int = ...,
-        log_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        next_page_token: builtins.bytes = ...,
-        notes: collections.abc.Iterable[builtins.str] | None = ...,
-        omissions: global___Omissions | None = ...,
+        columns: _abc.Iterable[Global___Column] | None = ...,
+        rows: _abc.Iterable[_builtins.str] | None = ...,
+        position: _builtins.int = ...,
+        log_time: _timestamp_pb2.Timestamp | None = ...,
+        next_page_token: _builtins.bytes = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        omissions: Global___Omissions | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["log_time", b"log_time", "omissions", b"omissions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "log_time", b"log_time", "next_page_token", b"next_page_token", "notes", b"notes", "omissions", b"omissions", "position", b"position", "rows", b"rows"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["log_time", b"log_time", "omissions", b"omissions"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "log_time", b"log_time", "next_page_token", b"next_page_token", "notes", b"notes", "omissions", b"omissions", "position", b"position", "rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRowsResponse = GetRowsResponse
+Global___GetRowsResponse: _TypeAlias = GetRowsResponse  # noqa: Y015
 
-@typing.final
-class Omissions(google.protobuf.message.Message):
+@_typing.final
+class Omissions(_message.Message):
     """What the result of a stored query lacks, also through the materialized views that it reads."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SKIPPED_FIELD_NUMBER: builtins.int
-    SKIPPED_POSITIONS_FIELD_NUMBER: builtins.int
-    LATE_FIELD_NUMBER: builtins.int
-    FAILED_FIELD_NUMBER: builtins.int
-    OPEN_WINDOWS_FIELD_NUMBER: builtins.int
-    SLOWEST_PARTITION_FIELD_NUMBER: builtins.int
-    TRIMMED_POSITION_FIELD_NUMBER: builtins.int
-    skipped: builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    SKIPPED_POSITIONS_FIELD_NUMBER: _builtins.int
+    LATE_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    OPEN_WINDOWS_FIELD_NUMBER: _builtins.int
+    SLOWEST_PARTITION_FIELD_NUMBER: _builtins.int
+    TRIMMED_POSITION_FIELD_NUMBER: _builtins.int
+    skipped: _builtins.int
     """The number of events that were skipped."""
-    late: builtins.int
+    late: _builtins.int
     """The number of events that were dropped as late."""
-    failed: builtins.int
+    failed: _builtins.int
     """How often an expression has failed, and given NULL, on the rows that are still in the input."""
-    open_windows: builtins.bool
+    open_windows: _builtins.bool
     """Whether rows wait for the watermark, such as those of a window that has not ended."""
-    slowest_partition: builtins.str
+    slowest_partition: _builtins.str
     """With `open_windows`: the stream of the partition that holds the watermark furthest back, if one
     is behind the others and the caller may read it.
     """
-    trimmed_position: builtins.int
+    trimmed_position: _builtins.int
     """With 'on-trimmed' = 'skip': the last position that was removed before it was read; otherwise 0."""
-    @property
-    def skipped_positions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def skipped_positions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The positions of the latest 10 of them, ascending."""
 
     def __init__(
         self,
         *,
-        skipped: builtins.int = ...,
-        skipped_positions: collections.abc.Iterable[builtins.int] | None = ...,
-        late: builtins.int = ...,
-        failed: builtins.int = ...,
-        open_windows: builtins.bool = ...,
-        slowest_partition: builtins.str = ...,
-        trimmed_position: builtins.int = ...,
+        skipped: _builtins.int = ...,
+        skipped_positions: _abc.Iterable[_builtins.int] | None = ...,
+        late: _builtins.int = ...,
+        failed: _builtins.int = ...,
+        open_windows: _builtins.bool = ...,
+        slowest_partition: _builtins.str = ...,
+        trimmed_position: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failed", b"failed", "late", b"late", "open_windows", b"open_windows", "skipped", b"skipped", "skipped_positions", b"skipped_positions", "slowest_partition", b"slowest_partition", "trimmed_position", b"trimmed_position"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "late", b"late", "open_windows", b"open_windows", "skipped", b"skipped", "skipped_positions", b"skipped_positions", "slowest_partition", b"slowest_partition", "trimmed_position", b"trimmed_position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Omissions = Omissions
+Global___Omissions: _TypeAlias = Omissions  # noqa: Y015
 
-@typing.final
-class Temporaries(google.protobuf.message.Message):
+@_typing.final
+class Temporaries(_message.Message):
     """Temporary sources and views. The cluster does not keep them: the caller sends them with each statement."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STATEMENTS_FIELD_NUMBER: builtins.int
-    @property
-    def statements(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    STATEMENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def statements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Their CREATE statements; at most 100, with 128 KiB together."""
 
     def __init__(
         self,
         *,
-        statements: collections.abc.Iterable[builtins.str] | None = ...,
+        statements: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["statements", b"statements"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["statements", b"statements"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Temporaries = Temporaries
+Global___Temporaries: _TypeAlias = Temporaries  # noqa: Y015
 
-@typing.final
-class ExecuteResponse(google.protobuf.message.Message):
+@_typing.final
+class ExecuteResponse(_message.Message):
     """A part of a statement's result."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HEADER_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    LATE_FIELD_NUMBER: builtins.int
-    PROGRESS_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    NOTES_FIELD_NUMBER: builtins.int
-    RESUME_TOKEN_FIELD_NUMBER: builtins.int
-    TEMPORARIES_FIELD_NUMBER: builtins.int
-    message: builtins.str
+    HEADER_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    LATE_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    RESUME_TOKEN_FIELD_NUMBER: _builtins.int
+    TEMPORARIES_FIELD_NUMBER: _builtins.int
+    message: _builtins.str
     """What a statement without rows has done."""
-    text: builtins.str
+    text: _builtins.str
     """The result of EXPLAIN or SHOW CREATE, or of DESCRIBE for a stream without a source."""
-    resume_token: builtins.bytes
+    resume_token: _builtins.bytes
     """For a continuous query: where to resume after this response. If empty, the previous token holds."""
-    @property
-    def header(self) -> global___Header:
+    @_builtins.property
+    def header(self) -> Global___Header:
         """Describes the rows that follow."""
 
-    @property
-    def rows(self) -> global___Rows:
+    @_builtins.property
+    def rows(self) -> Global___Rows:
         """Changes of the result."""
 
-    @property
-    def late(self) -> global___LateEvents:
+    @_builtins.property
+    def late(self) -> Global___LateEvents:
         """Events that were dropped as late."""
 
-    @property
-    def progress(self) -> global___Progress:
+    @_builtins.property
+    def progress(self) -> Global___Progress:
         """How far the query has read."""
 
-    @property
-    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What the author of the statement should know although it is no error, such as a misspelt stream."""
 
-    @property
-    def temporaries(self) -> global___Temporaries:
+    @_builtins.property
+    def temporaries(self) -> Global___Temporaries:
         """After CREATE TEMPORARY or DROP TEMPORARY: what to send with later statements."""
 
     def __init__(
         self,
         *,
-        header: global___Header | None = ...,
-        rows: global___Rows | None = ...,
-        late: global___LateEvents | None = ...,
-        progress: global___Progress | None = ...,
-        message: builtins.str = ...,
-        text: builtins.str = ...,
-        notes: collections.abc.Iterable[builtins.str] | None = ...,
-        resume_token: builtins.bytes = ...,
-        temporaries: global___Temporaries | None = ...,
+        header: Global___Header | None = ...,
+        rows: Global___Rows | None = ...,
+        late: Global___LateEvents | None = ...,
+        progress: Global___Progress | None = ...,
+        message: _builtins.str = ...,
+        text: _builtins.str = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        resume_token: _builtins.bytes = ...,
+        temporaries: Global___Temporaries | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "part", b"part", "progress", b"progress", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["header", b"header", "late", b"late", "message", b"message", "notes", b"notes", "part", b"part", "progress", b"progress", "resume_token", b"resume_token", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["part", b"part"]) -> typing.Literal["header", "rows", "late", "progress", "message", "text"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "late", b"late", "message", b"message", "part", b"part", "progress", b"progress", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "late", b"late", "message", b"message", "notes", b"notes", "part", b"part", "progress", b"progress", "resume_token", b"resume_token", "rows", b"rows", "temporaries", b"temporaries", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["header", "rows", "late", "progress", "message", "text"]  # noqa: Y015
+    _WhichOneofArgType_part: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_part) -> _WhichOneofReturnType_part | None: ...
 
-global___ExecuteResponse = ExecuteResponse
+Global___ExecuteResponse: _TypeAlias = ExecuteResponse  # noqa: Y015
 
-@typing.final
-class Header(google.protobuf.message.Message):
+@_typing.final
+class Header(_message.Message):
     """Describes a result."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class TitlesEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class TitlesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    COLUMNS_FIELD_NUMBER: builtins.int
-    CONTINUOUS_FIELD_NUMBER: builtins.int
-    UPDATING_FIELD_NUMBER: builtins.int
-    INFERRED_FIELD_NUMBER: builtins.int
-    TITLES_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    continuous: builtins.bool
+    COLUMNS_FIELD_NUMBER: _builtins.int
+    CONTINUOUS_FIELD_NUMBER: _builtins.int
+    UPDATING_FIELD_NUMBER: _builtins.int
+    INFERRED_FIELD_NUMBER: _builtins.int
+    TITLES_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    continuous: _builtins.bool
     """Whether the query follows new events until it is cancelled."""
-    updating: builtins.bool
+    updating: _builtins.bool
     """Whether the result can have other changes than inserts."""
-    @property
-    def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
+    @_builtins.property
+    def columns(self) -> _containers.RepeatedCompositeFieldContainer[Global___Column]:
         """The columns, in order."""
 
-    @property
-    def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def inferred(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The CREATE SOURCE of each stream that the query reads without a source."""
 
-    @property
-    def titles(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def titles(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Headings for people, by the names of the columns that the query left unnamed: `count(*)` for `EXPR$1`."""
 
-    @property
-    def key(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The columns that identify a row of an updating result, if it has such a key."""
 
     def __init__(
         self,
         *,
-        columns: collections.abc.Iterable[global___Column] | None = ...,
-        continuous: builtins.bool = ...,
-        updating: builtins.bool = ...,
-        inferred: collections.abc.Iterable[builtins.str] | None = ...,
-        titles: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        key: collections.abc.Iterable[builtins.str] | None = ...,
+        columns: _abc.Iterable[Global___Column] | None = ...,
+        continuous: _builtins.bool = ...,
+        updating: _builtins.bool = ...,
+        inferred: _abc.Iterable[_builtins.str] | None = ...,
+        titles: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        key: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "key", b"key", "titles", b"titles", "updating", b"updating"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "key", b"key", "titles", b"titles", "updating", b"updating"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Header = Header
+Global___Header: _TypeAlias = Header  # noqa: Y015
 
-@typing.final
-class Column(google.protobuf.message.Message):
+@_typing.final
+class Column(_message.Message):
     """A column."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    TYPE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name."""
-    type: builtins.str
+    type: _builtins.str
     """The type as SQL, such as `DECIMAL(10, 2)`."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        type: builtins.str = ...,
+        name: _builtins.str = ...,
+        type: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "type", b"type"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Column = Column
+Global___Column: _TypeAlias = Column  # noqa: Y015
 
-@typing.final
-class Rows(google.protobuf.message.Message):
+@_typing.final
+class Rows(_message.Message):
     """Changes of a result."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROWS_FIELD_NUMBER: builtins.int
-    @property
-    def rows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Row]:
+    ROWS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___Row]:
         """The changes, in order."""
 
     def __init__(
         self,
         *,
-        rows: collections.abc.Iterable[global___Row] | None = ...,
+        rows: _abc.Iterable[Global___Row] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["rows", b"rows"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Rows = Rows
+Global___Rows: _TypeAlias = Rows  # noqa: Y015
 
-@typing.final
-class Row(google.protobuf.message.Message):
+@_typing.final
+class Row(_message.Message):
     """A change of a result."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KIND_FIELD_NUMBER: builtins.int
-    JSON_FIELD_NUMBER: builtins.int
-    kind: global___ChangeKind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    JSON_FIELD_NUMBER: _builtins.int
+    kind: Global___ChangeKind.ValueType
     """What happens to the row."""
-    json: builtins.str
+    json: _builtins.str
     """The row as a JSON object with one field for each column."""
     def __init__(
         self,
         *,
-        kind: global___ChangeKind.ValueType = ...,
-        json: builtins.str = ...,
+        kind: Global___ChangeKind.ValueType = ...,
+        json: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["json", b"json", "kind", b"kind"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["json", b"json", "kind", b"kind"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Row = Row
+Global___Row: _TypeAlias = Row  # noqa: Y015
 
-@typing.final
-class LateEvents(google.protobuf.message.Message):
+@_typing.final
+class LateEvents(_message.Message):
     """Events that a query dropped as late."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.RecordedEvent]:
+    EVENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[_event_pb2.RecordedEvent]:
         """The events, in order."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[quorate.generated.event_pb2.RecordedEvent] | None = ...,
+        events: _abc.Iterable[_event_pb2.RecordedEvent] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LateEvents = LateEvents
+Global___LateEvents: _TypeAlias = LateEvents  # noqa: Y015
 
-@typing.final
-class Progress(google.protobuf.message.Message):
+@_typing.final
+class Progress(_message.Message):
     """How far a query has read."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POSITION_FIELD_NUMBER: builtins.int
-    WATERMARK_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    LATE_FIELD_NUMBER: builtins.int
-    SKIPPED_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    CAUGHT_UP_FIELD_NUMBER: builtins.int
-    STATE_BYTES_FIELD_NUMBER: builtins.int
-    LAST_SKIPPED_FIELD_NUMBER: builtins.int
-    LOG_TIME_FIELD_NUMBER: builtins.int
-    position: builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    WATERMARK_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    LATE_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_FIELD_NUMBER: _builtins.int
+    STATE_BYTES_FIELD_NUMBER: _builtins.int
+    LAST_SKIPPED_FIELD_NUMBER: _builtins.int
+    LOG_TIME_FIELD_NUMBER: _builtins.int
+    position: _builtins.int
     """All events up to and including this position were processed."""
-    events: builtins.int
+    events: _builtins.int
     """The number of events that the query has read."""
-    late: builtins.int
+    late: _builtins.int
     """How many of them were late. A SELECT adds those of the materialized views that it reads."""
-    skipped: builtins.int
+    skipped: _builtins.int
     """How many of them were skipped, in the same way."""
-    rows: builtins.int
+    rows: _builtins.int
     """The number of changes of the result."""
-    caught_up: builtins.bool
+    caught_up: _builtins.bool
     """Whether no more events were waiting to be read."""
-    state_bytes: builtins.int
+    state_bytes: _builtins.int
     """The size of the query's state, in bytes: in memory for a SELECT, and on disk for a stored query."""
-    last_skipped: builtins.str
+    last_skipped: _builtins.str
     """The position of the last skipped event, and why it did not fit; only for interactive queries."""
-    @property
-    def watermark(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def watermark(self) -> _timestamp_pb2.Timestamp:
         """The watermark; unset if the query has none yet."""
 
-    @property
-    def log_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def log_time(self) -> _timestamp_pb2.Timestamp:
         """The log time at which the result held. Of stored queries, only materialized views have it."""
 
     def __init__(
         self,
         *,
-        position: builtins.int = ...,
-        watermark: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        events: builtins.int = ...,
-        late: builtins.int = ...,
-        skipped: builtins.int = ...,
-        rows: builtins.int = ...,
-        caught_up: builtins.bool = ...,
-        state_bytes: builtins.int = ...,
-        last_skipped: builtins.str = ...,
-        log_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        position: _builtins.int = ...,
+        watermark: _timestamp_pb2.Timestamp | None = ...,
+        events: _builtins.int = ...,
+        late: _builtins.int = ...,
+        skipped: _builtins.int = ...,
+        rows: _builtins.int = ...,
+        caught_up: _builtins.bool = ...,
+        state_bytes: _builtins.int = ...,
+        last_skipped: _builtins.str = ...,
+        log_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["log_time", b"log_time", "watermark", b"watermark"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "last_skipped", b"last_skipped", "late", b"late", "log_time", b"log_time", "position", b"position", "rows", b"rows", "skipped", b"skipped", "state_bytes", b"state_bytes", "watermark", b"watermark"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["log_time", b"log_time", "watermark", b"watermark"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "last_skipped", b"last_skipped", "late", b"late", "log_time", b"log_time", "position", b"position", "rows", b"rows", "skipped", b"skipped", "state_bytes", b"state_bytes", "watermark", b"watermark"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Progress = Progress
+Global___Progress: _TypeAlias = Progress  # noqa: Y015
 
-@typing.final
-class Definition(google.protobuf.message.Message):
+@_typing.final
+class Definition(_message.Message):
     """A source, view or persistent query."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    KIND_FIELD_NUMBER: builtins.int
-    SQL_FIELD_NUMBER: builtins.int
-    COLUMNS_FIELD_NUMBER: builtins.int
-    USES_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    CREATE_TIME_FIELD_NUMBER: builtins.int
-    TEMPORARIES_FIELD_NUMBER: builtins.int
-    SEMANTICS_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    HIDDEN_KEY_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SQL_FIELD_NUMBER: _builtins.int
+    COLUMNS_FIELD_NUMBER: _builtins.int
+    USES_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    CREATE_TIME_FIELD_NUMBER: _builtins.int
+    TEMPORARIES_FIELD_NUMBER: _builtins.int
+    SEMANTICS_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    HIDDEN_KEY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name; 1 to 512 bytes."""
-    kind: global___ObjectKind.ValueType
+    kind: Global___ObjectKind.ValueType
     """The kind."""
-    sql: builtins.str
+    sql: _builtins.str
     """The statement that created it."""
-    id: builtins.int
+    id: _builtins.int
     """Distinguishes it from earlier objects with this name."""
-    semantics: builtins.int
+    semantics: _builtins.int
     """For a persistent query or materialized view: the version of SQL's semantics that created it. 0 means 1."""
-    hidden_key: builtins.bool
+    hidden_key: _builtins.bool
     """For a materialized view: whether no columns identify a row. `key` is then empty, with any number of rows."""
-    @property
-    def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
+    @_builtins.property
+    def columns(self) -> _containers.RepeatedCompositeFieldContainer[Global___Column]:
         """Its columns, in order."""
 
-    @property
-    def uses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def uses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The sources and views that it reads."""
 
-    @property
-    def create_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def create_time(self) -> _timestamp_pb2.Timestamp:
         """When it was created."""
 
-    @property
-    def temporaries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def temporaries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a persistent query: the CREATE statements of the temporary sources and views that it reads."""
 
-    @property
-    def key(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a materialized view: the columns of its key, in order. With none, it has at most one row."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        kind: global___ObjectKind.ValueType = ...,
-        sql: builtins.str = ...,
-        columns: collections.abc.Iterable[global___Column] | None = ...,
-        uses: collections.abc.Iterable[builtins.str] | None = ...,
-        id: builtins.int = ...,
-        create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        temporaries: collections.abc.Iterable[builtins.str] | None = ...,
-        semantics: builtins.int = ...,
-        key: collections.abc.Iterable[builtins.str] | None = ...,
-        hidden_key: builtins.bool = ...,
+        name: _builtins.str = ...,
+        kind: Global___ObjectKind.ValueType = ...,
+        sql: _builtins.str = ...,
+        columns: _abc.Iterable[Global___Column] | None = ...,
+        uses: _abc.Iterable[_builtins.str] | None = ...,
+        id: _builtins.int = ...,
+        create_time: _timestamp_pb2.Timestamp | None = ...,
+        temporaries: _abc.Iterable[_builtins.str] | None = ...,
+        semantics: _builtins.int = ...,
+        key: _abc.Iterable[_builtins.str] | None = ...,
+        hidden_key: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["create_time", b"create_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "hidden_key", b"hidden_key", "id", b"id", "key", b"key", "kind", b"kind", "name", b"name", "semantics", b"semantics", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "create_time", b"create_time", "hidden_key", b"hidden_key", "id", b"id", "key", b"key", "kind", b"kind", "name", b"name", "semantics", b"semantics", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Definition = Definition
+Global___Definition: _TypeAlias = Definition  # noqa: Y015
 
-@typing.final
-class ListDefinitionsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListDefinitionsRequest(_message.Message):
     """Requests a page of definitions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KIND_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    kind: global___ObjectKind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    kind: Global___ObjectKind.ValueType
     """Only this kind; all if unspecified."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The most definitions in the page; 0 or more than 1,000 means 1,000. A page also ends after 1 MiB."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        kind: global___ObjectKind.ValueType = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        kind: Global___ObjectKind.ValueType = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["kind", b"kind", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDefinitionsRequest = ListDefinitionsRequest
+Global___ListDefinitionsRequest: _TypeAlias = ListDefinitionsRequest  # noqa: Y015
 
-@typing.final
-class ListDefinitionsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListDefinitionsResponse(_message.Message):
     """A page of definitions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DEFINITIONS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    DEFINITIONS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty if this is the last page."""
-    @property
-    def definitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Definition]:
+    @_builtins.property
+    def definitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Definition]:
         """The definitions."""
 
     def __init__(
         self,
         *,
-        definitions: collections.abc.Iterable[global___Definition] | None = ...,
-        next_page_token: builtins.str = ...,
+        definitions: _abc.Iterable[Global___Definition] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["definitions", b"definitions", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["definitions", b"definitions", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDefinitionsResponse = ListDefinitionsResponse
+Global___ListDefinitionsResponse: _TypeAlias = ListDefinitionsResponse  # noqa: Y015
 
-@typing.final
-class ListQueriesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListQueriesRequest(_message.Message):
     """Requests a page of persistent queries."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """The most queries in the page; 0 or more than 1,000 means 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQueriesRequest = ListQueriesRequest
+Global___ListQueriesRequest: _TypeAlias = ListQueriesRequest  # noqa: Y015
 
-@typing.final
-class ListQueriesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListQueriesResponse(_message.Message):
     """A page of persistent queries."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUERIES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    QUERIES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty if this is the last page."""
-    last_position: builtins.int
+    last_position: _builtins.int
     """The position of the last event of all streams."""
-    @property
-    def queries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___QueryStatus]:
+    @_builtins.property
+    def queries(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueryStatus]:
         """The queries."""
 
     def __init__(
         self,
         *,
-        queries: collections.abc.Iterable[global___QueryStatus] | None = ...,
-        next_page_token: builtins.str = ...,
-        last_position: builtins.int = ...,
+        queries: _abc.Iterable[Global___QueryStatus] | None = ...,
+        next_page_token: _builtins.str = ...,
+        last_position: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "queries", b"queries"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_position", b"last_position", "next_page_token", b"next_page_token", "queries", b"queries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQueriesResponse = ListQueriesResponse
+Global___ListQueriesResponse: _TypeAlias = ListQueriesResponse  # noqa: Y015
 
-@typing.final
-class QueryOptions(google.protobuf.message.Message):
+@_typing.final
+class QueryOptions(_message.Message):
     """The options of a persistent query that RESUME QUERY can change."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MAX_STATE_BYTES_FIELD_NUMBER: builtins.int
-    MAX_MEMORY_BYTES_FIELD_NUMBER: builtins.int
-    SKIP_TRIMMED_FIELD_NUMBER: builtins.int
-    SKIP_POSITION_FIELD_NUMBER: builtins.int
-    SKIP_INVALID_FIELD_NUMBER: builtins.int
-    max_state_bytes: builtins.int
+    MAX_STATE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    SKIP_TRIMMED_FIELD_NUMBER: _builtins.int
+    SKIP_POSITION_FIELD_NUMBER: _builtins.int
+    SKIP_INVALID_FIELD_NUMBER: _builtins.int
+    max_state_bytes: _builtins.int
     """Unused since release 0.3, in which only the disk bounds the state."""
-    max_memory_bytes: builtins.int
+    max_memory_bytes: _builtins.int
     """'max-memory', in bytes."""
-    skip_trimmed: builtins.bool
+    skip_trimmed: _builtins.bool
     """'on-trimmed' = 'skip': the query continues if events are deleted before it has read them."""
-    skip_position: builtins.int
+    skip_position: _builtins.int
     """'skip-position': the query skips the event at this position."""
-    skip_invalid: builtins.bool
+    skip_invalid: _builtins.bool
     """'on-error': whether events that do not fit a source are skipped. If unset, each source decides."""
     def __init__(
         self,
         *,
-        max_state_bytes: builtins.int | None = ...,
-        max_memory_bytes: builtins.int | None = ...,
-        skip_trimmed: builtins.bool | None = ...,
-        skip_position: builtins.int | None = ...,
-        skip_invalid: builtins.bool | None = ...,
+        max_state_bytes: _builtins.int | None = ...,
+        max_memory_bytes: _builtins.int | None = ...,
+        skip_trimmed: _builtins.bool | None = ...,
+        skip_position: _builtins.int | None = ...,
+        skip_invalid: _builtins.bool | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_max_memory_bytes", b"_max_memory_bytes", "_max_state_bytes", b"_max_state_bytes", "_skip_invalid", b"_skip_invalid", "_skip_position", b"_skip_position", "_skip_trimmed", b"_skip_trimmed", "max_memory_bytes", b"max_memory_bytes", "max_state_bytes", b"max_state_bytes", "skip_invalid", b"skip_invalid", "skip_position", b"skip_position", "skip_trimmed", b"skip_trimmed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_memory_bytes", b"_max_memory_bytes", "_max_state_bytes", b"_max_state_bytes", "_skip_invalid", b"_skip_invalid", "_skip_position", b"_skip_position", "_skip_trimmed", b"_skip_trimmed", "max_memory_bytes", b"max_memory_bytes", "max_state_bytes", b"max_state_bytes", "skip_invalid", b"skip_invalid", "skip_position", b"skip_position", "skip_trimmed", b"skip_trimmed"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_memory_bytes", b"_max_memory_bytes"]) -> typing.Literal["max_memory_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_state_bytes", b"_max_state_bytes"]) -> typing.Literal["max_state_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_skip_invalid", b"_skip_invalid"]) -> typing.Literal["skip_invalid"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_skip_position", b"_skip_position"]) -> typing.Literal["skip_position"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_skip_trimmed", b"_skip_trimmed"]) -> typing.Literal["skip_trimmed"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_memory_bytes", b"_max_memory_bytes", "_max_state_bytes", b"_max_state_bytes", "_skip_invalid", b"_skip_invalid", "_skip_position", b"_skip_position", "_skip_trimmed", b"_skip_trimmed", "max_memory_bytes", b"max_memory_bytes", "max_state_bytes", b"max_state_bytes", "skip_invalid", b"skip_invalid", "skip_position", b"skip_position", "skip_trimmed", b"skip_trimmed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_memory_bytes", b"_max_memory_bytes", "_max_state_bytes", b"_max_state_bytes", "_skip_invalid", b"_skip_invalid", "_skip_position", b"_skip_position", "_skip_trimmed", b"_skip_trimmed", "max_memory_bytes", b"max_memory_bytes", "max_state_bytes", b"max_state_bytes", "skip_invalid", b"skip_invalid", "skip_position", b"skip_position", "skip_trimmed", b"skip_trimmed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__max_memory_bytes: _TypeAlias = _typing.Literal["max_memory_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_memory_bytes: _TypeAlias = _typing.Literal["_max_memory_bytes", b"_max_memory_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__max_state_bytes: _TypeAlias = _typing.Literal["max_state_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_state_bytes: _TypeAlias = _typing.Literal["_max_state_bytes", b"_max_state_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__skip_invalid: _TypeAlias = _typing.Literal["skip_invalid"]  # noqa: Y015
+    _WhichOneofArgType__skip_invalid: _TypeAlias = _typing.Literal["_skip_invalid", b"_skip_invalid"]  # noqa: Y015
+    _WhichOneofReturnType__skip_position: _TypeAlias = _typing.Literal["skip_position"]  # noqa: Y015
+    _WhichOneofArgType__skip_position: _TypeAlias = _typing.Literal["_skip_position", b"_skip_position"]  # noqa: Y015
+    _WhichOneofReturnType__skip_trimmed: _TypeAlias = _typing.Literal["skip_trimmed"]  # noqa: Y015
+    _WhichOneofArgType__skip_trimmed: _TypeAlias = _typing.Literal["_skip_trimmed", b"_skip_trimmed"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_memory_bytes) -> _WhichOneofReturnType__max_memory_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_state_bytes) -> _WhichOneofReturnType__max_state_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__skip_invalid) -> _WhichOneofReturnType__skip_invalid | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__skip_position) -> _WhichOneofReturnType__skip_position | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__skip_trimmed) -> _WhichOneofReturnType__skip_trimmed | None: ...
 
-global___QueryOptions = QueryOptions
+Global___QueryOptions: _TypeAlias = QueryOptions  # noqa: Y015
 
-@typing.final
-class QueryStatus(google.protobuf.message.Message):
+@_typing.final
+class QueryStatus(_message.Message):
     """A persistent query as of its last commit."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    NODE_ID_FIELD_NUMBER: builtins.int
-    STREAM_FIELD_NUMBER: builtins.int
-    LATE_STREAM_FIELD_NUMBER: builtins.int
-    OPTIONS_FIELD_NUMBER: builtins.int
-    PROGRESS_FIELD_NUMBER: builtins.int
-    CHECKPOINT_BYTES_FIELD_NUMBER: builtins.int
-    COMMIT_TIME_FIELD_NUMBER: builtins.int
-    VIEW_FIELD_NUMBER: builtins.int
-    OMISSIONS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    STREAM_FIELD_NUMBER: _builtins.int
+    LATE_STREAM_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    CHECKPOINT_BYTES_FIELD_NUMBER: _builtins.int
+    COMMIT_TIME_FIELD_NUMBER: _builtins.int
+    VIEW_FIELD_NUMBER: _builtins.int
+    OMISSIONS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name."""
-    state: global___QueryState.ValueType
+    state: Global___QueryState.ValueType
     """The state."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why it is paused, and how to continue."""
-    node_id: builtins.int
+    node_id: _builtins.int
     """The node that runs it; 0 if none does."""
-    stream: builtins.str
+    stream: _builtins.str
     """The stream of its results."""
-    late_stream: builtins.str
+    late_stream: _builtins.str
     """The stream of its late events; empty if they are only counted."""
-    checkpoint_bytes: builtins.int
+    checkpoint_bytes: _builtins.int
     """Equal to `progress.state_bytes`."""
-    @property
-    def options(self) -> global___QueryOptions:
+    @_builtins.property
+    def options(self) -> Global___QueryOptions:
         """Its options."""
 
-    @property
-    def progress(self) -> global___Progress:
+    @_builtins.property
+    def progress(self) -> Global___Progress:
         """How far it has read."""
 
-    @property
-    def commit_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def commit_time(self) -> _timestamp_pb2.Timestamp:
         """When it last committed; unset before the first commit."""
 
-    @property
-    def view(self) -> global___ViewStatus:
+    @_builtins.property
+    def view(self) -> Global___ViewStatus:
         """Set for a materialized view, which has no `stream`."""
 
-    @property
-    def omissions(self) -> global___Omissions:
+    @_builtins.property
+    def omissions(self) -> Global___Omissions:
         """What its result lacks."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        state: global___QueryState.ValueType = ...,
-        reason: builtins.str = ...,
-        node_id: builtins.int = ...,
-        stream: builtins.str = ...,
-        late_stream: builtins.str = ...,
-        options: global___QueryOptions | None = ...,
-        progress: global___Progress | None = ...,
-        checkpoint_bytes: builtins.int = ...,
-        commit_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        view: global___ViewStatus | None = ...,
-        omissions: global___Omissions | None = ...,
+        name: _builtins.str = ...,
+        state: Global___QueryState.ValueType = ...,
+        reason: _builtins.str = ...,
+        node_id: _builtins.int = ...,
+        stream: _builtins.str = ...,
+        late_stream: _builtins.str = ...,
+        options: Global___QueryOptions | None = ...,
+        progress: Global___Progress | None = ...,
+        checkpoint_bytes: _builtins.int = ...,
+        commit_time: _timestamp_pb2.Timestamp | None = ...,
+        view: Global___ViewStatus | None = ...,
+        omissions: Global___Omissions | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["commit_time", b"commit_time", "omissions", b"omissions", "options", b"options", "progress", b"progress", "view", b"view"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "omissions", b"omissions", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream", "view", b"view"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit_time", b"commit_time", "omissions", b"omissions", "options", b"options", "progress", b"progress", "view", b"view"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "omissions", b"omissions", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream", "view", b"view"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___QueryStatus = QueryStatus
+Global___QueryStatus: _TypeAlias = QueryStatus  # noqa: Y015
 
-@typing.final
-class ViewStatus(google.protobuf.message.Message):
+@_typing.final
+class ViewStatus(_message.Message):
     """What only a materialized view has."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROWS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    POSITION_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    REPLACEMENT_FIELD_NUMBER: builtins.int
-    FILLED_PERCENT_FIELD_NUMBER: builtins.int
-    rows: builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    REPLACEMENT_FIELD_NUMBER: _builtins.int
+    FILLED_PERCENT_FIELD_NUMBER: _builtins.int
+    rows: _builtins.int
     """The number of its rows."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """Their size, in bytes."""
-    position: builtins.int
+    position: _builtins.int
     """It includes the events up to and including this position."""
-    ready: builtins.bool
+    ready: _builtins.bool
     """Whether it has caught up with the events from before its creation. Until then, reads wait."""
-    replacement: builtins.bool
+    replacement: _builtins.bool
     """Whether this is a new version, which replaces the view of its name once it has caught up."""
-    filled_percent: builtins.int
+    filled_percent: _builtins.int
     """Until it is ready: how many of the positions from before its creation it has read, from 0 to 99."""
-    @property
-    def lag(self) -> google.protobuf.duration_pb2.Duration:
+    @_builtins.property
+    def lag(self) -> _duration_pb2.Duration:
         """The age of the oldest input that it lacks; zero if it lacks none."""
 
     def __init__(
         self,
         *,
-        rows: builtins.int = ...,
-        bytes: builtins.int = ...,
-        position: builtins.int = ...,
-        lag: google.protobuf.duration_pb2.Duration | None = ...,
-        ready: builtins.bool = ...,
-        replacement: builtins.bool = ...,
-        filled_percent: builtins.int = ...,
+        rows: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        position: _builtins.int = ...,
+        lag: _duration_pb2.Duration | None = ...,
+        ready: _builtins.bool = ...,
+        replacement: _builtins.bool = ...,
+        filled_percent: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["lag", b"lag"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "filled_percent", b"filled_percent", "lag", b"lag", "position", b"position", "ready", b"ready", "replacement", b"replacement", "rows", b"rows"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "filled_percent", b"filled_percent", "lag", b"lag", "position", b"position", "ready", b"ready", "replacement", b"replacement", "rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ViewStatus = ViewStatus
+Global___ViewStatus: _TypeAlias = ViewStatus  # noqa: Y015

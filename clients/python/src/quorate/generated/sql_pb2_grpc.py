@@ -5,7 +5,7 @@ import warnings
 
 from quorate.generated import sql_pb2 as quorate_dot_sql_dot_v1_dot_sql__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in quorate/sql/v1/sql_pb2_grpc.py depends on'
+        + ' but the generated code in quorate/sql/v1/sql_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class SqlServiceStub(object):
+class SqlServiceStub:
     """Runs SQL statements. docs/reference/sql.md describes the language.
     """
 
@@ -57,7 +57,7 @@ class SqlServiceStub(object):
                 _registered_method=True)
 
 
-class SqlServiceServicer(object):
+class SqlServiceServicer:
     """Runs SQL statements. docs/reference/sql.md describes the language.
     """
 
@@ -123,7 +123,7 @@ def add_SqlServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SqlService(object):
+class SqlService:
     """Runs SQL statements. docs/reference/sql.md describes the language.
     """
 

@@ -3,123 +3,107 @@
 isort:skip_file
 SQL over event streams: sources, views, continuous queries, and queries that run in the cluster."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.sql_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import sql_pb2 as _sql_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class SqlServiceStub:
     """Runs SQL statements. docs/reference/sql.md describes the language."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Execute: grpc.UnaryStreamMultiCallable[
-        quorate.generated.sql_pb2.ExecuteRequest,
-        quorate.generated.sql_pb2.ExecuteResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SqlServiceAsyncStub: ...
+    Execute: _grpc.UnaryStreamMultiCallable[_sql_pb2.ExecuteRequest, _sql_pb2.ExecuteResponse]
     """Runs one statement. One with a result sends a header first, then rows, late events and
     progress; any other sends one message. INVALID_ARGUMENT with line and column if the statement
     is wrong; FAILED_PRECONDITION if a query fails on an event or exceeds a limit.
     """
-
-    ListDefinitions: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.ListDefinitionsRequest,
-        quorate.generated.sql_pb2.ListDefinitionsResponse,
-    ]
+    ListDefinitions: _grpc.UnaryUnaryMultiCallable[_sql_pb2.ListDefinitionsRequest, _sql_pb2.ListDefinitionsResponse]
     """Lists sources, views and persistent queries with their columns, ordered by name."""
-
-    ListQueries: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.ListQueriesRequest,
-        quorate.generated.sql_pb2.ListQueriesResponse,
-    ]
+    ListQueries: _grpc.UnaryUnaryMultiCallable[_sql_pb2.ListQueriesRequest, _sql_pb2.ListQueriesResponse]
     """Lists the status of persistent queries, ordered by name."""
-
-    GetRows: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.GetRowsRequest,
-        quorate.generated.sql_pb2.GetRowsResponse,
-    ]
+    GetRows: _grpc.UnaryUnaryMultiCallable[_sql_pb2.GetRowsRequest, _sql_pb2.GetRowsResponse]
     """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
     with the view's lag if it does not include `min_position` before the deadline.
     """
 
-class SqlServiceAsyncStub:
+@_typing.type_check_only
+class SqlServiceAsyncStub(SqlServiceStub):
     """Runs SQL statements. docs/reference/sql.md describes the language."""
 
-    Execute: grpc.aio.UnaryStreamMultiCallable[
-        quorate.generated.sql_pb2.ExecuteRequest,
-        quorate.generated.sql_pb2.ExecuteResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Execute: _aio.UnaryStreamMultiCallable[_sql_pb2.ExecuteRequest, _sql_pb2.ExecuteResponse]  # type: ignore[assignment]
     """Runs one statement. One with a result sends a header first, then rows, late events and
     progress; any other sends one message. INVALID_ARGUMENT with line and column if the statement
     is wrong; FAILED_PRECONDITION if a query fails on an event or exceeds a limit.
     """
-
-    ListDefinitions: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.ListDefinitionsRequest,
-        quorate.generated.sql_pb2.ListDefinitionsResponse,
-    ]
+    ListDefinitions: _aio.UnaryUnaryMultiCallable[_sql_pb2.ListDefinitionsRequest, _sql_pb2.ListDefinitionsResponse]  # type: ignore[assignment]
     """Lists sources, views and persistent queries with their columns, ordered by name."""
-
-    ListQueries: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.ListQueriesRequest,
-        quorate.generated.sql_pb2.ListQueriesResponse,
-    ]
+    ListQueries: _aio.UnaryUnaryMultiCallable[_sql_pb2.ListQueriesRequest, _sql_pb2.ListQueriesResponse]  # type: ignore[assignment]
     """Lists the status of persistent queries, ordered by name."""
-
-    GetRows: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.sql_pb2.GetRowsRequest,
-        quorate.generated.sql_pb2.GetRowsResponse,
-    ]
+    GetRows: _aio.UnaryUnaryMultiCallable[_sql_pb2.GetRowsRequest, _sql_pb2.GetRowsResponse]  # type: ignore[assignment]
     """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
     with the view's lag if it does not include `min_position` before the deadline.
     """
 
-class SqlServiceServicer(metaclass=abc.ABCMeta):
+class SqlServiceServicer(metaclass=_abc_1.ABCMeta):
     """Runs SQL statements. docs/reference/sql.md describes the language."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Execute(
         self,
-        request: quorate.generated.sql_pb2.ExecuteRequest,
+        request: _sql_pb2.ExecuteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[quorate.generated.sql_pb2.ExecuteResponse], collections.abc.AsyncIterator[quorate.generated.sql_pb2.ExecuteResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_sql_pb2.ExecuteResponse], _abc.AsyncIterator[_sql_pb2.ExecuteResponse]]:
         """Runs one statement. One with a result sends a header first, then rows, late events and
         progress; any other sends one message. INVALID_ARGUMENT with line and column if the statement
         is wrong; FAILED_PRECONDITION if a query fails on an event or exceeds a limit.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListDefinitions(
         self,
-        request: quorate.generated.sql_pb2.ListDefinitionsRequest,
+        request: _sql_pb2.ListDefinitionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.sql_pb2.ListDefinitionsResponse, collections.abc.Awaitable[quorate.generated.sql_pb2.ListDefinitionsResponse]]:
+    ) -> _typing.Union[_sql_pb2.ListDefinitionsResponse, _abc.Awaitable[_sql_pb2.ListDefinitionsResponse]]:
         """Lists sources, views and persistent queries with their columns, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListQueries(
         self,
-        request: quorate.generated.sql_pb2.ListQueriesRequest,
+        request: _sql_pb2.ListQueriesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.sql_pb2.ListQueriesResponse, collections.abc.Awaitable[quorate.generated.sql_pb2.ListQueriesResponse]]:
+    ) -> _typing.Union[_sql_pb2.ListQueriesResponse, _abc.Awaitable[_sql_pb2.ListQueriesResponse]]:
         """Lists the status of persistent queries, ordered by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetRows(
         self,
-        request: quorate.generated.sql_pb2.GetRowsRequest,
+        request: _sql_pb2.GetRowsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.sql_pb2.GetRowsResponse, collections.abc.Awaitable[quorate.generated.sql_pb2.GetRowsResponse]]:
+    ) -> _typing.Union[_sql_pb2.GetRowsResponse, _abc.Awaitable[_sql_pb2.GetRowsResponse]]:
         """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
         with the view's lag if it does not include `min_position` before the deadline.
         """
 
-def add_SqlServiceServicer_to_server(servicer: SqlServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_SqlServiceServicer_to_server(servicer: SqlServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,31 +3,31 @@
 isort:skip_file
 Atomic writes of keys and events, and the decisions of two-phase commits over databases."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.protobuf.timestamp_pb2
-import quorate.generated.event_pb2
-import quorate.generated.kv_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from quorate.generated import event_pb2 as _event_pb2
+from quorate.generated import kv_pb2 as _kv_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _State:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _StateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_State.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _StateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_State.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     STATE_UNSPECIFIED: _State.ValueType  # 0
     """Never sent."""
     STATE_UNDECIDED: _State.ValueType  # 1
@@ -56,14 +56,14 @@ STATE_UNKNOWN: State.ValueType  # 4
 """It may have committed, but there is no record: its id is of another cluster, as after a restore,
 or its decision was finished and has been dropped. An operator settles a branch that is still prepared.
 """
-global___State = State
+Global___State: _TypeAlias = State  # noqa: Y015
 
 class _Verdict:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _VerdictEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Verdict.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _VerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Verdict.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     VERDICT_UNSPECIFIED: _Verdict.ValueType  # 0
     """Never sent."""
     VERDICT_COMMIT: _Verdict.ValueType  # 1
@@ -88,14 +88,14 @@ VERDICT_WAIT: Verdict.ValueType  # 3
 """Its transaction is undecided: ask again later, or call Abort."""
 VERDICT_UNKNOWN: Verdict.ValueType  # 4
 """Leave it to an operator; see STATE_UNKNOWN."""
-global___Verdict = Verdict
+Global___Verdict: _TypeAlias = Verdict  # noqa: Y015
 
 class _ResolverState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ResolverStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ResolverState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ResolverStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResolverState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     RESOLVER_STATE_UNSPECIFIED: _ResolverState.ValueType  # 0
     """Not determined."""
     RESOLVER_STATE_ACTIVE: _ResolverState.ValueType  # 1
@@ -118,832 +118,932 @@ RESOLVER_STATE_NEVER: ResolverState.ValueType  # 2
 """No resolver has ever reported."""
 RESOLVER_STATE_OVERDUE: ResolverState.ValueType  # 3
 """The last report is older than 60 seconds."""
-global___ResolverState = ResolverState
+Global___ResolverState: _TypeAlias = ResolverState  # noqa: Y015
 
-@typing.final
-class WriteRequest(google.protobuf.message.Message):
+@_typing.final
+class WriteRequest(_message.Message):
     """Writes keys and appends events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    KEYS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """Makes retries safe; as in kv.v1.PutRequest."""
-    @property
-    def keys(self) -> quorate.generated.kv_pb2.TxnRequest:
+    @_builtins.property
+    def keys(self) -> _kv_pb2.TxnRequest:
         """The comparisons, and in `success` the operations. It has no `failure` and no request id."""
 
-    @property
-    def events(self) -> quorate.generated.event_pb2.AppendRequest:
+    @_builtins.property
+    def events(self) -> _event_pb2.AppendRequest:
         """The events, without a request id. At least one of the two fields is set."""
 
     def __init__(
         self,
         *,
-        keys: quorate.generated.kv_pb2.TxnRequest | None = ...,
-        events: quorate.generated.event_pb2.AppendRequest | None = ...,
-        request_id: builtins.str = ...,
+        keys: _kv_pb2.TxnRequest | None = ...,
+        events: _event_pb2.AppendRequest | None = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["events", b"events", "keys", b"keys"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "keys", b"keys", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "keys", b"keys"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "keys", b"keys", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WriteRequest = WriteRequest
+Global___WriteRequest: _TypeAlias = WriteRequest  # noqa: Y015
 
-@typing.final
-class WriteResponse(google.protobuf.message.Message):
+@_typing.final
+class WriteResponse(_message.Message):
     """The response to a WriteRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUCCEEDED_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    succeeded: builtins.bool
+    SUCCEEDED_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    succeeded: _builtins.bool
     """False if a comparison did not match; nothing was written then."""
-    @property
-    def keys(self) -> quorate.generated.kv_pb2.TxnResponse:
+    @_builtins.property
+    def keys(self) -> _kv_pb2.TxnResponse:
         """The result of `keys`, if it was set."""
 
-    @property
-    def events(self) -> quorate.generated.event_pb2.AppendResponse:
+    @_builtins.property
+    def events(self) -> _event_pb2.AppendResponse:
         """The result of `events`, if they were appended."""
 
     def __init__(
         self,
         *,
-        succeeded: builtins.bool = ...,
-        keys: quorate.generated.kv_pb2.TxnResponse | None = ...,
-        events: quorate.generated.event_pb2.AppendResponse | None = ...,
+        succeeded: _builtins.bool = ...,
+        keys: _kv_pb2.TxnResponse | None = ...,
+        events: _event_pb2.AppendResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["events", b"events", "keys", b"keys"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "keys", b"keys", "succeeded", b"succeeded"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "keys", b"keys"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "keys", b"keys", "succeeded", b"succeeded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WriteResponse = WriteResponse
+Global___WriteResponse: _TypeAlias = WriteResponse  # noqa: Y015
 
-@typing.final
-class Resource(google.protobuf.message.Message):
+@_typing.final
+class Resource(_message.Message):
     """A database that takes part in transactions. A cluster has at most 1,000."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    RESOURCE_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    RESOURCE_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name, on which permissions are granted; 1 to 128 letters, digits and `_.-/`."""
-    resource_id: builtins.str
+    resource_id: _builtins.str
     """A UUID that the database stores, so that a client or resolver at the wrong server is refused."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        resource_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        resource_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "resource_id", b"resource_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "resource_id", b"resource_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Resource = Resource
+Global___Resource: _TypeAlias = Resource  # noqa: Y015
 
-@typing.final
-class Branch(google.protobuf.message.Message):
+@_typing.final
+class Branch(_message.Message):
     """The part of a transaction in one database connection."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    FINISHED_FIELD_NUMBER: builtins.int
-    number: builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    FINISHED_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
     """Its number, which is unique in the transaction."""
-    finished: builtins.bool
+    finished: _builtins.bool
     """Whether it is known to be committed; only in responses."""
-    @property
-    def resource(self) -> global___Resource:
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """Its database."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
-        number: builtins.int = ...,
-        finished: builtins.bool = ...,
+        resource: Global___Resource | None = ...,
+        number: _builtins.int = ...,
+        finished: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["resource", b"resource"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["finished", b"finished", "number", b"number", "resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "number", b"number", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Branch = Branch
+Global___Branch: _TypeAlias = Branch  # noqa: Y015
 
-@typing.final
-class Transaction(google.protobuf.message.Message):
+@_typing.final
+class Transaction(_message.Message):
     """A transaction and its decision. Once all its branches are finished, a decision is kept for an
     hour, or until later ones are finished: 100,000 of its namespace, or 500,000 of callers without one.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_ID_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    BRANCHES_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    CAUSE_FIELD_NUMBER: builtins.int
-    DECIDE_TIME_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    FIRST_POSITION_FIELD_NUMBER: builtins.int
-    LAST_POSITION_FIELD_NUMBER: builtins.int
-    transaction_id: builtins.str
+    TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    DECIDE_TIME_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    FIRST_POSITION_FIELD_NUMBER: _builtins.int
+    LAST_POSITION_FIELD_NUMBER: _builtins.int
+    transaction_id: _builtins.str
     """Its id."""
-    state: global___State.ValueType
+    state: Global___State.ValueType
     """Its state."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why it is ABORTED or UNKNOWN, as a sentence of at most 1 KiB."""
-    cause: builtins.str
+    cause: _builtins.str
     """Why it is ABORTED, for programs: COMPARISON_FAILED, SESSION_ENDED, REQUESTED, TOO_MANY_UNFINISHED,
     FORGOTTEN, or the reason of a refusal, such as WRONG_EXPECTED_VERSION.
     """
-    revision: builtins.int
+    revision: _builtins.int
     """The revision of keys after its commit; 0 if it had no `keys`."""
-    first_position: builtins.int
+    first_position: _builtins.int
     """The position of its first event; 0 if it has none."""
-    last_position: builtins.int
+    last_position: _builtins.int
     """The position of its last event; 0 if it has none."""
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Branch]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___Branch]:
         """The branches that the commit listed; only if it is COMMITTED."""
 
-    @property
-    def decide_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def decide_time(self) -> _timestamp_pb2.Timestamp:
         """When it was decided; unset if no decision is stored."""
 
     def __init__(
         self,
         *,
-        transaction_id: builtins.str = ...,
-        state: global___State.ValueType = ...,
-        branches: collections.abc.Iterable[global___Branch] | None = ...,
-        reason: builtins.str = ...,
-        cause: builtins.str = ...,
-        decide_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        revision: builtins.int = ...,
-        first_position: builtins.int = ...,
-        last_position: builtins.int = ...,
+        transaction_id: _builtins.str = ...,
+        state: Global___State.ValueType = ...,
+        branches: _abc.Iterable[Global___Branch] | None = ...,
+        reason: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        decide_time: _timestamp_pb2.Timestamp | None = ...,
+        revision: _builtins.int = ...,
+        first_position: _builtins.int = ...,
+        last_position: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["decide_time", b"decide_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "cause", b"cause", "decide_time", b"decide_time", "first_position", b"first_position", "last_position", b"last_position", "reason", b"reason", "revision", b"revision", "state", b"state", "transaction_id", b"transaction_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["decide_time", b"decide_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "cause", b"cause", "decide_time", b"decide_time", "first_position", b"first_position", "last_position", b"last_position", "reason", b"reason", "revision", b"revision", "state", b"state", "transaction_id", b"transaction_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Transaction = Transaction
+Global___Transaction: _TypeAlias = Transaction  # noqa: Y015
 
-@typing.final
-class CommitRequest(google.protobuf.message.Message):
+@_typing.final
+class CommitRequest(_message.Message):
     """Commits a transaction. Its id makes retries safe."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_ID_FIELD_NUMBER: builtins.int
-    BRANCHES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    transaction_id: builtins.str
+    TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    transaction_id: _builtins.str
     """The transaction's id."""
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Branch]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___Branch]:
         """Its branches, all prepared; at most 16. A resource has at most 10,000 unfinished branches."""
 
-    @property
-    def keys(self) -> quorate.generated.kv_pb2.TxnRequest:
+    @_builtins.property
+    def keys(self) -> _kv_pb2.TxnRequest:
         """Keys to compare and write in the entry that decides it; as in WriteRequest, but it returns no
         values, so it has no ranges and no `prev_kv`.
         """
 
-    @property
-    def events(self) -> quorate.generated.event_pb2.AppendRequest:
+    @_builtins.property
+    def events(self) -> _event_pb2.AppendRequest:
         """Events to append in that entry; as in WriteRequest."""
 
     def __init__(
         self,
         *,
-        transaction_id: builtins.str = ...,
-        branches: collections.abc.Iterable[global___Branch] | None = ...,
-        keys: quorate.generated.kv_pb2.TxnRequest | None = ...,
-        events: quorate.generated.event_pb2.AppendRequest | None = ...,
+        transaction_id: _builtins.str = ...,
+        branches: _abc.Iterable[Global___Branch] | None = ...,
+        keys: _kv_pb2.TxnRequest | None = ...,
+        events: _event_pb2.AppendRequest | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["events", b"events", "keys", b"keys"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "events", b"events", "keys", b"keys", "transaction_id", b"transaction_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "keys", b"keys"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "events", b"events", "keys", b"keys", "transaction_id", b"transaction_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CommitRequest = CommitRequest
+Global___CommitRequest: _TypeAlias = CommitRequest  # noqa: Y015
 
-@typing.final
-class CommitResponse(google.protobuf.message.Message):
+@_typing.final
+class CommitResponse(_message.Message):
     """The response to a CommitRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_FIELD_NUMBER: builtins.int
-    @property
-    def transaction(self) -> global___Transaction:
+    TRANSACTION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def transaction(self) -> Global___Transaction:
         """The transaction; never UNDECIDED."""
 
     def __init__(
         self,
         *,
-        transaction: global___Transaction | None = ...,
+        transaction: Global___Transaction | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["transaction", b"transaction"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["transaction", b"transaction"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CommitResponse = CommitResponse
+Global___CommitResponse: _TypeAlias = CommitResponse  # noqa: Y015
 
-@typing.final
-class AbortRequest(google.protobuf.message.Message):
+@_typing.final
+class AbortRequest(_message.Message):
     """Aborts a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_ID_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    RESOURCE_FIELD_NUMBER: builtins.int
-    PREPARED_FIELD_NUMBER: builtins.int
-    transaction_id: builtins.str
+    TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    PREPARED_FIELD_NUMBER: _builtins.int
+    transaction_id: _builtins.str
     """The transaction's id."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why; at most 1 KiB."""
-    resource: builtins.str
+    resource: _builtins.str
     """To abort another user's transaction: a resource on which the caller has `admin`, and that user `write`.
     It must be registered. If it is in a namespace, that user must be of the namespace, unless the caller
     has `admin` on all resources. An administrator needs none.
     """
-    prepared: builtins.bool
+    prepared: _builtins.bool
     """Whether the caller's own transaction may have prepared branches. Beyond the rate of its namespace, the
     call is then delayed for at most 250 ms, and never refused.
     """
     def __init__(
         self,
         *,
-        transaction_id: builtins.str = ...,
-        reason: builtins.str = ...,
-        resource: builtins.str = ...,
-        prepared: builtins.bool = ...,
+        transaction_id: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        resource: _builtins.str = ...,
+        prepared: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["prepared", b"prepared", "reason", b"reason", "resource", b"resource", "transaction_id", b"transaction_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prepared", b"prepared", "reason", b"reason", "resource", b"resource", "transaction_id", b"transaction_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AbortRequest = AbortRequest
+Global___AbortRequest: _TypeAlias = AbortRequest  # noqa: Y015
 
-@typing.final
-class AbortResponse(google.protobuf.message.Message):
+@_typing.final
+class AbortResponse(_message.Message):
     """The response to an AbortRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_FIELD_NUMBER: builtins.int
-    @property
-    def transaction(self) -> global___Transaction:
+    TRANSACTION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def transaction(self) -> Global___Transaction:
         """The transaction; never UNDECIDED. The caller sees the branches as in Describe."""
 
     def __init__(
         self,
         *,
-        transaction: global___Transaction | None = ...,
+        transaction: Global___Transaction | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["transaction", b"transaction"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["transaction", b"transaction"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AbortResponse = AbortResponse
+Global___AbortResponse: _TypeAlias = AbortResponse  # noqa: Y015
 
-@typing.final
-class BranchId(google.protobuf.message.Message):
+@_typing.final
+class BranchId(_message.Message):
     """Identifies a branch within a resource."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_ID_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    transaction_id: builtins.str
+    TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    transaction_id: _builtins.str
     """The transaction's id."""
-    number: builtins.int
+    number: _builtins.int
     """The branch's number."""
     def __init__(
         self,
         *,
-        transaction_id: builtins.str = ...,
-        number: builtins.int = ...,
+        transaction_id: _builtins.str = ...,
+        number: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["number", b"number", "transaction_id", b"transaction_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "transaction_id", b"transaction_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BranchId = BranchId
+Global___BranchId: _TypeAlias = BranchId  # noqa: Y015
 
-@typing.final
-class ResolveRequest(google.protobuf.message.Message):
+@_typing.final
+class ResolveRequest(_message.Message):
     """Asks what to do with prepared branches."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    BRANCHES_FIELD_NUMBER: builtins.int
-    @property
-    def resource(self) -> global___Resource:
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """Their database."""
 
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BranchId]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___BranchId]:
         """The branches; at most 1,000. Without any, it only checks the resource."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
-        branches: collections.abc.Iterable[global___BranchId] | None = ...,
+        resource: Global___Resource | None = ...,
+        branches: _abc.Iterable[Global___BranchId] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["resource", b"resource"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResolveRequest = ResolveRequest
+Global___ResolveRequest: _TypeAlias = ResolveRequest  # noqa: Y015
 
-@typing.final
-class ResolveResponse(google.protobuf.message.Message):
+@_typing.final
+class ResolveResponse(_message.Message):
     """The response to a ResolveRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERDICTS_FIELD_NUMBER: builtins.int
-    SCAN_TIME_FIELD_NUMBER: builtins.int
-    RESOLVER_FIELD_NUMBER: builtins.int
-    resolver: global___ResolverState.ValueType
+    VERDICTS_FIELD_NUMBER: _builtins.int
+    SCAN_TIME_FIELD_NUMBER: _builtins.int
+    RESOLVER_FIELD_NUMBER: _builtins.int
+    resolver: Global___ResolverState.ValueType
     """Whether the resource has a resolver, so that a client can warn; unset if the request has branches."""
-    @property
-    def verdicts(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Verdict.ValueType]:
+    @_builtins.property
+    def verdicts(self) -> _containers.RepeatedScalarFieldContainer[Global___Verdict.ValueType]:
         """One verdict for each branch, in the same order."""
 
-    @property
-    def scan_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def scan_time(self) -> _timestamp_pb2.Timestamp:
         """When a resolver last reported; unset if none has, or if the request has branches."""
 
     def __init__(
         self,
         *,
-        verdicts: collections.abc.Iterable[global___Verdict.ValueType] | None = ...,
-        scan_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        resolver: global___ResolverState.ValueType = ...,
+        verdicts: _abc.Iterable[Global___Verdict.ValueType] | None = ...,
+        scan_time: _timestamp_pb2.Timestamp | None = ...,
+        resolver: Global___ResolverState.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["scan_time", b"scan_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["resolver", b"resolver", "scan_time", b"scan_time", "verdicts", b"verdicts"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["resolver", b"resolver", "scan_time", b"scan_time", "verdicts", b"verdicts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResolveResponse = ResolveResponse
+Global___ResolveResponse: _TypeAlias = ResolveResponse  # noqa: Y015
 
-@typing.final
-class FinishedBranches(google.protobuf.message.Message):
+@_typing.final
+class FinishedBranches(_message.Message):
     """Branches of one resource."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    BRANCHES_FIELD_NUMBER: builtins.int
-    @property
-    def resource(self) -> global___Resource:
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """Their database."""
 
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BranchId]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___BranchId]:
         """The branches."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
-        branches: collections.abc.Iterable[global___BranchId] | None = ...,
+        resource: Global___Resource | None = ...,
+        branches: _abc.Iterable[Global___BranchId] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["resource", b"resource"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishedBranches = FinishedBranches
+Global___FinishedBranches: _TypeAlias = FinishedBranches  # noqa: Y015
 
-@typing.final
-class FinishRequest(google.protobuf.message.Message):
+@_typing.final
+class FinishRequest(_message.Message):
     """Finishes branches. A branch is finished if the connection that prepared it has committed it, or if a
     scan that began after its decision was read does not list it. "Unknown XID" proves nothing.
 
     `write` on a resource finishes the branches of the caller's own transactions, `admin` all.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCES_FIELD_NUMBER: builtins.int
-    @property
-    def resources(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FinishedBranches]:
+    RESOURCES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def resources(self) -> _containers.RepeatedCompositeFieldContainer[Global___FinishedBranches]:
         """At most 16 resources, with at most 1,000 branches in all."""
 
     def __init__(
         self,
         *,
-        resources: collections.abc.Iterable[global___FinishedBranches] | None = ...,
+        resources: _abc.Iterable[Global___FinishedBranches] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["resources", b"resources"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["resources", b"resources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishRequest = FinishRequest
+Global___FinishRequest: _TypeAlias = FinishRequest  # noqa: Y015
 
-@typing.final
-class FinishResponse(google.protobuf.message.Message):
+@_typing.final
+class FinishResponse(_message.Message):
     """The response to a FinishRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FINISHED_COUNT_FIELD_NUMBER: builtins.int
-    finished_count: builtins.int
+    FINISHED_COUNT_FIELD_NUMBER: _builtins.int
+    finished_count: _builtins.int
     """How many of the branches were unfinished before."""
     def __init__(
         self,
         *,
-        finished_count: builtins.int = ...,
+        finished_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["finished_count", b"finished_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished_count", b"finished_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishResponse = FinishResponse
+Global___FinishResponse: _TypeAlias = FinishResponse  # noqa: Y015
 
-@typing.final
-class ReportRequest(google.protobuf.message.Message):
+@_typing.final
+class ReportRequest(_message.Message):
     """Reports a scan. It replaces the resource's previous report; a branch that is in both keeps its time."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    BRANCHES_FIELD_NUMBER: builtins.int
-    OMITTED_COUNT_FIELD_NUMBER: builtins.int
-    omitted_count: builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    OMITTED_COUNT_FIELD_NUMBER: _builtins.int
+    omitted_count: _builtins.int
     """How many more there are."""
-    @property
-    def resource(self) -> global___Resource:
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """The scanned database."""
 
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BranchId]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___BranchId]:
         """Branches that have been prepared for longer than usual, and are still; the oldest 100 at most."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
-        branches: collections.abc.Iterable[global___BranchId] | None = ...,
-        omitted_count: builtins.int = ...,
+        resource: Global___Resource | None = ...,
+        branches: _abc.Iterable[Global___BranchId] | None = ...,
+        omitted_count: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["resource", b"resource"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "omitted_count", b"omitted_count", "resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "omitted_count", b"omitted_count", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportRequest = ReportRequest
+Global___ReportRequest: _TypeAlias = ReportRequest  # noqa: Y015
 
-@typing.final
-class ReportResponse(google.protobuf.message.Message):
+@_typing.final
+class ReportResponse(_message.Message):
     """The response to a ReportRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReportResponse = ReportResponse
+Global___ReportResponse: _TypeAlias = ReportResponse  # noqa: Y015
 
-@typing.final
-class ListRequest(google.protobuf.message.Message):
+@_typing.final
+class ListRequest(_message.Message):
     """Requests a list of the branches in doubt."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    resource: builtins.str
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    resource: _builtins.str
     """Lists only this resource; empty lists all that the caller may read."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of branches to return; default and maximum 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        resource: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        resource: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "resource", b"resource", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "resource", b"resource", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRequest = ListRequest
+Global___ListRequest: _TypeAlias = ListRequest  # noqa: Y015
 
-@typing.final
-class BranchInDoubt(google.protobuf.message.Message):
+@_typing.final
+class BranchInDoubt(_message.Message):
     """A branch that may still be prepared."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    BRANCH_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    SINCE_TIME_FIELD_NUMBER: builtins.int
-    UNFINISHED_FIELD_NUMBER: builtins.int
-    resource: builtins.str
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    BRANCH_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    SINCE_TIME_FIELD_NUMBER: _builtins.int
+    UNFINISHED_FIELD_NUMBER: _builtins.int
+    resource: _builtins.str
     """The name of its resource."""
-    state: global___State.ValueType
+    state: Global___State.ValueType
     """The state of its transaction; of another user's only as far as the branch's Verdict shows it."""
-    unfinished: builtins.bool
+    unfinished: _builtins.bool
     """Whether a committed decision lists it and waits for its Finish. Otherwise it is only reported."""
-    @property
-    def branch(self) -> global___BranchId:
+    @_builtins.property
+    def branch(self) -> Global___BranchId:
         """The branch."""
 
-    @property
-    def since_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def since_time(self) -> _timestamp_pb2.Timestamp:
         """When it was committed, or else first reported."""
 
     def __init__(
         self,
         *,
-        resource: builtins.str = ...,
-        branch: global___BranchId | None = ...,
-        state: global___State.ValueType = ...,
-        since_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        unfinished: builtins.bool = ...,
+        resource: _builtins.str = ...,
+        branch: Global___BranchId | None = ...,
+        state: Global___State.ValueType = ...,
+        since_time: _timestamp_pb2.Timestamp | None = ...,
+        unfinished: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["branch", b"branch", "since_time", b"since_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branch", b"branch", "resource", b"resource", "since_time", b"since_time", "state", b"state", "unfinished", b"unfinished"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "since_time", b"since_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branch", b"branch", "resource", b"resource", "since_time", b"since_time", "state", b"state", "unfinished", b"unfinished"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BranchInDoubt = BranchInDoubt
+Global___BranchInDoubt: _TypeAlias = BranchInDoubt  # noqa: Y015
 
-@typing.final
-class ListResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResponse(_message.Message):
     """The response to a ListRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BRANCHES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    READ_TIME_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    BRANCHES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    READ_TIME_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    @property
-    def branches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BranchInDoubt]:
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___BranchInDoubt]:
         """The branches, each once, ordered by resource and id."""
 
-    @property
-    def read_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def read_time(self) -> _timestamp_pb2.Timestamp:
         """The cluster's time at the read, from which ages follow."""
 
     def __init__(
         self,
         *,
-        branches: collections.abc.Iterable[global___BranchInDoubt] | None = ...,
-        next_page_token: builtins.str = ...,
-        read_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        branches: _abc.Iterable[Global___BranchInDoubt] | None = ...,
+        next_page_token: _builtins.str = ...,
+        read_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["read_time", b"read_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["branches", b"branches", "next_page_token", b"next_page_token", "read_time", b"read_time"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["read_time", b"read_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "next_page_token", b"next_page_token", "read_time", b"read_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResponse = ListResponse
+Global___ListResponse: _TypeAlias = ListResponse  # noqa: Y015
 
-@typing.final
-class DescribeRequest(google.protobuf.message.Message):
+@_typing.final
+class DescribeRequest(_message.Message):
     """Requests the description of a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_ID_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    transaction_id: builtins.str
+    TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    transaction_id: _builtins.str
     """The transaction's id."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest. Never act on such a response."""
     def __init__(
         self,
         *,
-        transaction_id: builtins.str = ...,
-        stale: builtins.bool = ...,
+        transaction_id: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["stale", b"stale", "transaction_id", b"transaction_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale", "transaction_id", b"transaction_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeRequest = DescribeRequest
+Global___DescribeRequest: _TypeAlias = DescribeRequest  # noqa: Y015
 
-@typing.final
-class DescribeResponse(google.protobuf.message.Message):
+@_typing.final
+class DescribeResponse(_message.Message):
     """The response to a DescribeRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTION_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    TRANSACTION_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """The `owner` label of its session, while that is open."""
-    @property
-    def transaction(self) -> global___Transaction:
+    @_builtins.property
+    def transaction(self) -> Global___Transaction:
         """The transaction."""
 
     def __init__(
         self,
         *,
-        transaction: global___Transaction | None = ...,
-        owner: builtins.str = ...,
+        transaction: Global___Transaction | None = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["transaction", b"transaction"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["owner", b"owner", "transaction", b"transaction"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["owner", b"owner", "transaction", b"transaction"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeResponse = DescribeResponse
+Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
 
-@typing.final
-class RegisterResourceRequest(google.protobuf.message.Message):
+@_typing.final
+class RegisterResourceRequest(_message.Message):
     """Registers a resource."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    @property
-    def resource(self) -> global___Resource:
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """The resource."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
+        resource: Global___Resource | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["resource", b"resource"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterResourceRequest = RegisterResourceRequest
+Global___RegisterResourceRequest: _TypeAlias = RegisterResourceRequest  # noqa: Y015
 
-@typing.final
-class RegisterResourceResponse(google.protobuf.message.Message):
+@_typing.final
+class RegisterResourceResponse(_message.Message):
     """The response to a RegisterResourceRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CREATED_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    CREATED_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """False if it was registered already."""
     def __init__(
         self,
         *,
-        created: builtins.bool = ...,
+        created: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterResourceResponse = RegisterResourceResponse
+Global___RegisterResourceResponse: _TypeAlias = RegisterResourceResponse  # noqa: Y015
 
-@typing.final
-class DeleteResourceRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteResourceRequest(_message.Message):
     """Deletes the registration of a resource."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """Its name."""
-    force: builtins.bool
+    force: _builtins.bool
     """Gives up its unfinished branches, because the database is lost. They count as finished. One call
     gives up at most 1,000, and the registration is deleted with the last.
     """
-    request_id: builtins.str
+    request_id: _builtins.str
     """Makes retries safe; as in kv.v1.PutRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        force: builtins.bool = ...,
-        request_id: builtins.str = ...,
+        name: _builtins.str = ...,
+        force: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["force", b"force", "name", b"name", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResourceRequest = DeleteResourceRequest
+Global___DeleteResourceRequest: _TypeAlias = DeleteResourceRequest  # noqa: Y015
 
-@typing.final
-class DeleteResourceResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteResourceResponse(_message.Message):
     """The response to a DeleteResourceRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ABANDONED_COUNT_FIELD_NUMBER: builtins.int
-    REMAINING_COUNT_FIELD_NUMBER: builtins.int
-    abandoned_count: builtins.int
+    ABANDONED_COUNT_FIELD_NUMBER: _builtins.int
+    REMAINING_COUNT_FIELD_NUMBER: _builtins.int
+    abandoned_count: _builtins.int
     """How many unfinished branches were given up."""
-    remaining_count: builtins.int
+    remaining_count: _builtins.int
     """How many remain; unless this is 0, the registration remains too: call again."""
     def __init__(
         self,
         *,
-        abandoned_count: builtins.int = ...,
-        remaining_count: builtins.int = ...,
+        abandoned_count: _builtins.int = ...,
+        remaining_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["abandoned_count", b"abandoned_count", "remaining_count", b"remaining_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_count", b"abandoned_count", "remaining_count", b"remaining_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResourceResponse = DeleteResourceResponse
+Global___DeleteResourceResponse: _TypeAlias = DeleteResourceResponse  # noqa: Y015
 
-@typing.final
-class ListResourcesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListResourcesRequest(_message.Message):
     """Requests a list of resources."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    STALE_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only resources whose names start with this prefix; empty lists all."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """The maximum number of resources to return; default and maximum 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """`next_page_token` of the previous page; empty starts at the beginning."""
-    stale: builtins.bool
+    stale: _builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
-        stale: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResourcesRequest = ListResourcesRequest
+Global___ListResourcesRequest: _TypeAlias = ListResourcesRequest  # noqa: Y015
 
-@typing.final
-class ResourceStatus(google.protobuf.message.Message):
+@_typing.final
+class ResourceStatus(_message.Message):
     """A resource and what is in doubt there."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCE_FIELD_NUMBER: builtins.int
-    UNFINISHED_COUNT_FIELD_NUMBER: builtins.int
-    REPORTED_COUNT_FIELD_NUMBER: builtins.int
-    OLDEST_TIME_FIELD_NUMBER: builtins.int
-    SCAN_TIME_FIELD_NUMBER: builtins.int
-    CREATE_TIME_FIELD_NUMBER: builtins.int
-    RESOLVER_FIELD_NUMBER: builtins.int
-    unfinished_count: builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    UNFINISHED_COUNT_FIELD_NUMBER: _builtins.int
+    REPORTED_COUNT_FIELD_NUMBER: _builtins.int
+    OLDEST_TIME_FIELD_NUMBER: _builtins.int
+    SCAN_TIME_FIELD_NUMBER: _builtins.int
+    CREATE_TIME_FIELD_NUMBER: _builtins.int
+    RESOLVER_FIELD_NUMBER: _builtins.int
+    unfinished_count: _builtins.int
     """The number of unfinished branches of committed transactions."""
-    reported_count: builtins.int
+    reported_count: _builtins.int
     """The number of branches in the last report, with the omitted ones. It may include unfinished ones."""
-    resolver: global___ResolverState.ValueType
+    resolver: Global___ResolverState.ValueType
     """Whether it has a resolver at `read_time`. Unless it has, the counts can be too low."""
-    @property
-    def resource(self) -> global___Resource:
+    @_builtins.property
+    def resource(self) -> Global___Resource:
         """The resource."""
 
-    @property
-    def oldest_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def oldest_time(self) -> _timestamp_pb2.Timestamp:
         """Since when the oldest of all these is in doubt; unset if there is none."""
 
-    @property
-    def scan_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def scan_time(self) -> _timestamp_pb2.Timestamp:
         """When a resolver last reported; unset if none has."""
 
-    @property
-    def create_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def create_time(self) -> _timestamp_pb2.Timestamp:
         """When it was registered."""
 
     def __init__(
         self,
         *,
-        resource: global___Resource | None = ...,
-        unfinished_count: builtins.int = ...,
-        reported_count: builtins.int = ...,
-        oldest_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        scan_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
-        resolver: global___ResolverState.ValueType = ...,
+        resource: Global___Resource | None = ...,
+        unfinished_count: _builtins.int = ...,
+        reported_count: _builtins.int = ...,
+        oldest_time: _timestamp_pb2.Timestamp | None = ...,
+        scan_time: _timestamp_pb2.Timestamp | None = ...,
+        create_time: _timestamp_pb2.Timestamp | None = ...,
+        resolver: Global___ResolverState.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "resource", b"resource", "scan_time", b"scan_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "reported_count", b"reported_count", "resolver", b"resolver", "resource", b"resource", "scan_time", b"scan_time", "unfinished_count", b"unfinished_count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "resource", b"resource", "scan_time", b"scan_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "reported_count", b"reported_count", "resolver", b"resolver", "resource", b"resource", "scan_time", b"scan_time", "unfinished_count", b"unfinished_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ResourceStatus = ResourceStatus
+Global___ResourceStatus: _TypeAlias = ResourceStatus  # noqa: Y015
 
-@typing.final
-class ListResourcesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListResourcesResponse(_message.Message):
     """The response to a ListResourcesRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESOURCES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    READ_TIME_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    RESOURCES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    READ_TIME_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The token for the next page; empty on the last page."""
-    @property
-    def resources(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ResourceStatus]:
+    @_builtins.property
+    def resources(self) -> _containers.RepeatedCompositeFieldContainer[Global___ResourceStatus]:
         """The resources, ordered by name."""
 
-    @property
-    def read_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+    @_builtins.property
+    def read_time(self) -> _timestamp_pb2.Timestamp:
         """The cluster's time at the read, from which ages follow."""
 
     def __init__(
         self,
         *,
-        resources: collections.abc.Iterable[global___ResourceStatus] | None = ...,
-        next_page_token: builtins.str = ...,
-        read_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        resources: _abc.Iterable[Global___ResourceStatus] | None = ...,
+        next_page_token: _builtins.str = ...,
+        read_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["read_time", b"read_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "read_time", b"read_time", "resources", b"resources"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["read_time", b"read_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "read_time", b"read_time", "resources", b"resources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListResourcesResponse = ListResourcesResponse
+Global___ListResourcesResponse: _TypeAlias = ListResourcesResponse  # noqa: Y015

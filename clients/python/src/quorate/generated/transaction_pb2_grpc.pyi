@@ -3,19 +3,28 @@
 isort:skip_file
 Atomic writes of keys and events, and the decisions of two-phase commits over databases."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import quorate.generated.transaction_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from quorate.generated import transaction_pb2 as _transaction_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class TransactionServiceStub:
     """Decides transactions whose branches a client has prepared in databases, which are called resources.
@@ -30,94 +39,55 @@ class TransactionServiceStub:
     delayed copy of the request can still succeed. Call Abort then, and follow its response.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Write: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.WriteRequest,
-        quorate.generated.transaction_pb2.WriteResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> TransactionServiceAsyncStub: ...
+    Write: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.WriteRequest, _transaction_pb2.WriteResponse]
     """Writes keys and appends events in one log entry: both or neither. It needs no session. Refusals are
     those of KvService.Txn and EventService.Append, and ALREADY_EXISTS if an event's id exists.
     """
-
-    Commit: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.CommitRequest,
-        quorate.generated.transaction_pb2.CommitResponse,
-    ]
+    Commit: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.CommitRequest, _transaction_pb2.CommitResponse]
     """Commits a transaction unless it is decided, and returns its state. A failed comparison, a refused
     key or event, an unknown resource and a resource with too many unfinished branches abort it.
     NOT_FOUND if the session or the decision belongs to another user.
     """
-
-    Abort: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.AbortRequest,
-        quorate.generated.transaction_pb2.AbortResponse,
-    ]
+    Abort: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.AbortRequest, _transaction_pb2.AbortResponse]
     """Aborts a transaction unless it is decided, and returns its state: COMMITTED if it is too late.
     NOT_FOUND if it belongs to another user, unless the request names a resource.
     """
-
-    Resolve: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ResolveRequest,
-        quorate.generated.transaction_pb2.ResolveResponse,
-    ]
+    Resolve: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.ResolveRequest, _transaction_pb2.ResolveResponse]
     """Says what to do with branches that are prepared in a resource. The read is linearizable.
     This, Finish and Report are refused with NOT_FOUND if the resource is not registered, and with
     FAILED_PRECONDITION if it is registered with another id.
     """
-
-    Finish: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.FinishRequest,
-        quorate.generated.transaction_pb2.FinishResponse,
-    ]
+    Finish: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.FinishRequest, _transaction_pb2.FinishResponse]
     """Records that branches of committed transactions are no longer prepared. A decision is kept until
     all its branches are finished. Branches that are finished already, or not known, are ignored.
     """
-
-    Report: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ReportRequest,
-        quorate.generated.transaction_pb2.ReportResponse,
-    ]
+    Report: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.ReportRequest, _transaction_pb2.ReportResponse]
     """Records that a resolver has scanned a resource, and which branches it had to leave prepared."""
-
-    List: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ListRequest,
-        quorate.generated.transaction_pb2.ListResponse,
-    ]
+    List: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.ListRequest, _transaction_pb2.ListResponse]
     """Lists the branches in doubt: those of committed transactions that are not finished, and those that
     resolvers have reported.
     """
-
-    Describe: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.DescribeRequest,
-        quorate.generated.transaction_pb2.DescribeResponse,
-    ]
+    Describe: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.DescribeRequest, _transaction_pb2.DescribeResponse]
     """Describes a transaction. Its user and administrators see all of it, other users the branches in
     resources that they may read. NOT_FOUND if nothing remains to see.
     """
-
-    RegisterResource: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.RegisterResourceRequest,
-        quorate.generated.transaction_pb2.RegisterResourceResponse,
-    ]
+    RegisterResource: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.RegisterResourceRequest, _transaction_pb2.RegisterResourceResponse]
     """Binds a resource's name to the id that is stored in its database. Nothing changes if it is bound
     to this id; FAILED_PRECONDITION if it is bound to another one.
     """
-
-    DeleteResource: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.DeleteResourceRequest,
-        quorate.generated.transaction_pb2.DeleteResourceResponse,
-    ]
+    DeleteResource: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.DeleteResourceRequest, _transaction_pb2.DeleteResourceResponse]
     """Deletes the registration of a resource. NOT_FOUND if there is none; FAILED_PRECONDITION if it has
     unfinished branches, unless `force` is set.
     """
-
-    ListResources: grpc.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ListResourcesRequest,
-        quorate.generated.transaction_pb2.ListResourcesResponse,
-    ]
+    ListResources: _grpc.UnaryUnaryMultiCallable[_transaction_pb2.ListResourcesRequest, _transaction_pb2.ListResourcesResponse]
     """Lists the resources."""
 
-class TransactionServiceAsyncStub:
+@_typing.type_check_only
+class TransactionServiceAsyncStub(TransactionServiceStub):
     """Decides transactions whose branches a client has prepared in databases, which are called resources.
     Nodes never connect to a resource: the client, or a resolver after its crash, carries out the decision.
 
@@ -130,93 +100,51 @@ class TransactionServiceAsyncStub:
     delayed copy of the request can still succeed. Call Abort then, and follow its response.
     """
 
-    Write: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.WriteRequest,
-        quorate.generated.transaction_pb2.WriteResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Write: _aio.UnaryUnaryMultiCallable[_transaction_pb2.WriteRequest, _transaction_pb2.WriteResponse]  # type: ignore[assignment]
     """Writes keys and appends events in one log entry: both or neither. It needs no session. Refusals are
     those of KvService.Txn and EventService.Append, and ALREADY_EXISTS if an event's id exists.
     """
-
-    Commit: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.CommitRequest,
-        quorate.generated.transaction_pb2.CommitResponse,
-    ]
+    Commit: _aio.UnaryUnaryMultiCallable[_transaction_pb2.CommitRequest, _transaction_pb2.CommitResponse]  # type: ignore[assignment]
     """Commits a transaction unless it is decided, and returns its state. A failed comparison, a refused
     key or event, an unknown resource and a resource with too many unfinished branches abort it.
     NOT_FOUND if the session or the decision belongs to another user.
     """
-
-    Abort: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.AbortRequest,
-        quorate.generated.transaction_pb2.AbortResponse,
-    ]
+    Abort: _aio.UnaryUnaryMultiCallable[_transaction_pb2.AbortRequest, _transaction_pb2.AbortResponse]  # type: ignore[assignment]
     """Aborts a transaction unless it is decided, and returns its state: COMMITTED if it is too late.
     NOT_FOUND if it belongs to another user, unless the request names a resource.
     """
-
-    Resolve: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ResolveRequest,
-        quorate.generated.transaction_pb2.ResolveResponse,
-    ]
+    Resolve: _aio.UnaryUnaryMultiCallable[_transaction_pb2.ResolveRequest, _transaction_pb2.ResolveResponse]  # type: ignore[assignment]
     """Says what to do with branches that are prepared in a resource. The read is linearizable.
     This, Finish and Report are refused with NOT_FOUND if the resource is not registered, and with
     FAILED_PRECONDITION if it is registered with another id.
     """
-
-    Finish: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.FinishRequest,
-        quorate.generated.transaction_pb2.FinishResponse,
-    ]
+    Finish: _aio.UnaryUnaryMultiCallable[_transaction_pb2.FinishRequest, _transaction_pb2.FinishResponse]  # type: ignore[assignment]
     """Records that branches of committed transactions are no longer prepared. A decision is kept until
     all its branches are finished. Branches that are finished already, or not known, are ignored.
     """
-
-    Report: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ReportRequest,
-        quorate.generated.transaction_pb2.ReportResponse,
-    ]
+    Report: _aio.UnaryUnaryMultiCallable[_transaction_pb2.ReportRequest, _transaction_pb2.ReportResponse]  # type: ignore[assignment]
     """Records that a resolver has scanned a resource, and which branches it had to leave prepared."""
-
-    List: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ListRequest,
-        quorate.generated.transaction_pb2.ListResponse,
-    ]
+    List: _aio.UnaryUnaryMultiCallable[_transaction_pb2.ListRequest, _transaction_pb2.ListResponse]  # type: ignore[assignment]
     """Lists the branches in doubt: those of committed transactions that are not finished, and those that
     resolvers have reported.
     """
-
-    Describe: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.DescribeRequest,
-        quorate.generated.transaction_pb2.DescribeResponse,
-    ]
+    Describe: _aio.UnaryUnaryMultiCallable[_transaction_pb2.DescribeRequest, _transaction_pb2.DescribeResponse]  # type: ignore[assignment]
     """Describes a transaction. Its user and administrators see all of it, other users the branches in
     resources that they may read. NOT_FOUND if nothing remains to see.
     """
-
-    RegisterResource: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.RegisterResourceRequest,
-        quorate.generated.transaction_pb2.RegisterResourceResponse,
-    ]
+    RegisterResource: _aio.UnaryUnaryMultiCallable[_transaction_pb2.RegisterResourceRequest, _transaction_pb2.RegisterResourceResponse]  # type: ignore[assignment]
     """Binds a resource's name to the id that is stored in its database. Nothing changes if it is bound
     to this id; FAILED_PRECONDITION if it is bound to another one.
     """
-
-    DeleteResource: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.DeleteResourceRequest,
-        quorate.generated.transaction_pb2.DeleteResourceResponse,
-    ]
+    DeleteResource: _aio.UnaryUnaryMultiCallable[_transaction_pb2.DeleteResourceRequest, _transaction_pb2.DeleteResourceResponse]  # type: ignore[assignment]
     """Deletes the registration of a resource. NOT_FOUND if there is none; FAILED_PRECONDITION if it has
     unfinished branches, unless `force` is set.
     """
-
-    ListResources: grpc.aio.UnaryUnaryMultiCallable[
-        quorate.generated.transaction_pb2.ListResourcesRequest,
-        quorate.generated.transaction_pb2.ListResourcesResponse,
-    ]
+    ListResources: _aio.UnaryUnaryMultiCallable[_transaction_pb2.ListResourcesRequest, _transaction_pb2.ListResourcesResponse]  # type: ignore[assignment]
     """Lists the resources."""
 
-class TransactionServiceServicer(metaclass=abc.ABCMeta):
+class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
     """Decides transactions whose branches a client has prepared in databases, which are called resources.
     Nodes never connect to a resource: the client, or a resolver after its crash, carries out the decision.
 
@@ -229,112 +157,112 @@ class TransactionServiceServicer(metaclass=abc.ABCMeta):
     delayed copy of the request can still succeed. Call Abort then, and follow its response.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Write(
         self,
-        request: quorate.generated.transaction_pb2.WriteRequest,
+        request: _transaction_pb2.WriteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.WriteResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.WriteResponse]]:
+    ) -> _typing.Union[_transaction_pb2.WriteResponse, _abc.Awaitable[_transaction_pb2.WriteResponse]]:
         """Writes keys and appends events in one log entry: both or neither. It needs no session. Refusals are
         those of KvService.Txn and EventService.Append, and ALREADY_EXISTS if an event's id exists.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Commit(
         self,
-        request: quorate.generated.transaction_pb2.CommitRequest,
+        request: _transaction_pb2.CommitRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.CommitResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.CommitResponse]]:
+    ) -> _typing.Union[_transaction_pb2.CommitResponse, _abc.Awaitable[_transaction_pb2.CommitResponse]]:
         """Commits a transaction unless it is decided, and returns its state. A failed comparison, a refused
         key or event, an unknown resource and a resource with too many unfinished branches abort it.
         NOT_FOUND if the session or the decision belongs to another user.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Abort(
         self,
-        request: quorate.generated.transaction_pb2.AbortRequest,
+        request: _transaction_pb2.AbortRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.AbortResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.AbortResponse]]:
+    ) -> _typing.Union[_transaction_pb2.AbortResponse, _abc.Awaitable[_transaction_pb2.AbortResponse]]:
         """Aborts a transaction unless it is decided, and returns its state: COMMITTED if it is too late.
         NOT_FOUND if it belongs to another user, unless the request names a resource.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Resolve(
         self,
-        request: quorate.generated.transaction_pb2.ResolveRequest,
+        request: _transaction_pb2.ResolveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.ResolveResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.ResolveResponse]]:
+    ) -> _typing.Union[_transaction_pb2.ResolveResponse, _abc.Awaitable[_transaction_pb2.ResolveResponse]]:
         """Says what to do with branches that are prepared in a resource. The read is linearizable.
         This, Finish and Report are refused with NOT_FOUND if the resource is not registered, and with
         FAILED_PRECONDITION if it is registered with another id.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Finish(
         self,
-        request: quorate.generated.transaction_pb2.FinishRequest,
+        request: _transaction_pb2.FinishRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.FinishResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.FinishResponse]]:
+    ) -> _typing.Union[_transaction_pb2.FinishResponse, _abc.Awaitable[_transaction_pb2.FinishResponse]]:
         """Records that branches of committed transactions are no longer prepared. A decision is kept until
         all its branches are finished. Branches that are finished already, or not known, are ignored.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Report(
         self,
-        request: quorate.generated.transaction_pb2.ReportRequest,
+        request: _transaction_pb2.ReportRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.ReportResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.ReportResponse]]:
+    ) -> _typing.Union[_transaction_pb2.ReportResponse, _abc.Awaitable[_transaction_pb2.ReportResponse]]:
         """Records that a resolver has scanned a resource, and which branches it had to leave prepared."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def List(
         self,
-        request: quorate.generated.transaction_pb2.ListRequest,
+        request: _transaction_pb2.ListRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.ListResponse]]:
+    ) -> _typing.Union[_transaction_pb2.ListResponse, _abc.Awaitable[_transaction_pb2.ListResponse]]:
         """Lists the branches in doubt: those of committed transactions that are not finished, and those that
         resolvers have reported.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Describe(
         self,
-        request: quorate.generated.transaction_pb2.DescribeRequest,
+        request: _transaction_pb2.DescribeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.DescribeResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.DescribeResponse]]:
+    ) -> _typing.Union[_transaction_pb2.DescribeResponse, _abc.Awaitable[_transaction_pb2.DescribeResponse]]:
         """Describes a transaction. Its user and administrators see all of it, other users the branches in
         resources that they may read. NOT_FOUND if nothing remains to see.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RegisterResource(
         self,
-        request: quorate.generated.transaction_pb2.RegisterResourceRequest,
+        request: _transaction_pb2.RegisterResourceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.RegisterResourceResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.RegisterResourceResponse]]:
+    ) -> _typing.Union[_transaction_pb2.RegisterResourceResponse, _abc.Awaitable[_transaction_pb2.RegisterResourceResponse]]:
         """Binds a resource's name to the id that is stored in its database. Nothing changes if it is bound
         to this id; FAILED_PRECONDITION if it is bound to another one.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteResource(
         self,
-        request: quorate.generated.transaction_pb2.DeleteResourceRequest,
+        request: _transaction_pb2.DeleteResourceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.DeleteResourceResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.DeleteResourceResponse]]:
+    ) -> _typing.Union[_transaction_pb2.DeleteResourceResponse, _abc.Awaitable[_transaction_pb2.DeleteResourceResponse]]:
         """Deletes the registration of a resource. NOT_FOUND if there is none; FAILED_PRECONDITION if it has
         unfinished branches, unless `force` is set.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListResources(
         self,
-        request: quorate.generated.transaction_pb2.ListResourcesRequest,
+        request: _transaction_pb2.ListResourcesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[quorate.generated.transaction_pb2.ListResourcesResponse, collections.abc.Awaitable[quorate.generated.transaction_pb2.ListResourcesResponse]]:
+    ) -> _typing.Union[_transaction_pb2.ListResourcesResponse, _abc.Awaitable[_transaction_pb2.ListResourcesResponse]]:
         """Lists the resources."""
 
-def add_TransactionServiceServicer_to_server(servicer: TransactionServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_TransactionServiceServicer_to_server(servicer: TransactionServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -51,7 +51,7 @@ class Url(NamedTuple):
     path: str
 
     @staticmethod
-    def parse(url: str) -> "Url":
+    def parse(url: str) -> Url:
         if "@" in url:
             raise ValueError("a URL must not contain `@`, a user or a password")
         found = _URL.fullmatch(url)
@@ -65,7 +65,7 @@ class Url(NamedTuple):
         port = int(found["port"] or (443 if found["scheme"].endswith("s") else 80))
         return Url(found["scheme"], host, port, path + (found["query"] or ""))
 
-    def covers(self, other: "Url") -> bool:
+    def covers(self, other: Url) -> bool:
         """Whether `other` is at or below this URL. With a query, only the same path and query are covered."""
         stem = self.path.rstrip("/")
         is_below = "?" not in stem and (other.path + "/").startswith((stem + "/", stem + "?"))
@@ -144,7 +144,7 @@ class Definition:
             raise ValueError(f"the saga has {count} steps; give it 1 to {_STEPS_MAX}, with different names")
 
     @staticmethod
-    def of(steps: Sequence[SagaStep], attempts: int) -> "Definition":
+    def of(steps: Sequence[SagaStep], attempts: int) -> Definition:
         """The definition of a new saga. A runner would drop one that it cannot parse."""
         encoded = _json({"steps": [_encoded(step) for step in steps], "attempts": attempts})
         if (size := len(encoded)) > _BYTES_MAX:

@@ -70,7 +70,7 @@ class Progress:
     retry_ms: int = 0
 
     @staticmethod
-    def parse(value: bytes) -> "Progress":
+    def parse(value: bytes) -> Progress:
         """Raises `ValueError` unless it is an open saga."""
         try:
             fields = members(valid_json(value))

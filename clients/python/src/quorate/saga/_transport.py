@@ -10,6 +10,7 @@ import http.client
 import re
 import socket
 import ssl
+import tomllib
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,7 @@ import grpc
 from .. import pb
 from .._nodes import response_of
 from .._runner import in_thread
-from .._settings import File, parse_toml
+from .._settings import File
 from .._status import Code
 from ._definition import Url
 from ._progress import Outcome
@@ -65,7 +66,7 @@ class SagaTarget:
 
 def read_targets(path: File) -> list[SagaTarget]:
     """The entries of the file that `quorate saga run --targets` takes. Its paths are relative to its folder."""
-    document = parse_toml(Path(path).read_text(encoding="utf-8"))
+    document = tomllib.loads(Path(path).read_text(encoding="utf-8"))
     entries = document.pop("target", None)
     if document or not entries or not all("url" in entry and entry.keys() <= {"url", *_FILES} for entry in entries):
         raise ValueError(f"{path} must have only [[target]] tables, with url and any of {', '.join(_FILES)}")

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .. import pb
-from .._flavor import F, Handle, operation
+from .._flavor import Flavor, Handle, operation
 from .._runner import as_error, log
 from .._settings import File
 from .._status import is_denied_permanently
@@ -52,12 +52,12 @@ class _Origin:
             return False
         try:
             return await asyncio.wait_for(self.permits.acquire(), _PERMIT_SECONDS)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             self._busy_until = now() + _BUSY_SECONDS
             return False
 
 
-class SagaRunner(Handle[F]):
+class SagaRunner[F: Flavor](Handle[F]):
     """Calls the participants of sagas. See `Sagas.runner`.
 
     `completed` and `compensated` count the sagas that it has ended, and `malformed` the wake-ups that it has skipped.

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Literal, cast, get_args
 
 from .. import pb
-from .._flavor import F, Handle, Stream, operation
+from .._flavor import Flavor, Handle, Stream, operation
 from .._settings import File
 from .._status import Code
 from .._values import Seconds, saga_name, seconds
@@ -163,7 +163,7 @@ class _Reading:
         return Saga(self.id, state, saga.due.name, error, saga.cause, self.history, saga.operation, saga.failures)
 
 
-class Sagas(Handle[F]):
+class Sagas[F: Flavor](Handle[F]):
     """`client.sagas(queue)`. An id has 1 to 128 letters, digits and `_.:-`.
 
     The methods that take the id of an existing saga raise `SagaNotFound`. After `OutcomeUnknown`, repeat the call.
@@ -236,7 +236,7 @@ class Sagas(Handle[F]):
         """Waits until the saga is no longer running. Raises `TimeoutError` after `timeout` seconds; it continues."""
         try:
             return await asyncio.wait_for(self._wait(id), None if timeout is None else seconds(timeout))
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise TimeoutError(f"saga {id!r} has not ended in time; check that the queue has a runner") from None
 
     @operation
@@ -336,7 +336,7 @@ class Sagas(Handle[F]):
         try:
             id = saga_name("saga id", (event.key or b"").decode())
             reading = await self._read(id) if event.type == "SagaStuck" else None
-        except (ValueError, SagaNotFound):
+        except ValueError, SagaNotFound:
             return False
         return not reading or (reading.position == event.position and reading.state is not None)
 

@@ -102,7 +102,7 @@ class View:
                     log.warning("watch of shards failed set=%s error=%s", self.name, error)
             await asyncio.sleep(_PAUSE_SECONDS)
 
-    async def started(self, following: "asyncio.Task[None]") -> None:
+    async def started(self, following: asyncio.Task[None]) -> None:
         """Waits for the first snapshot of that task of `follow`, or raises its error."""
         following.add_done_callback(lambda _: self.notify())
         if not await self.until(lambda: self.set or following.done(), 2 * self._core.timeout):

@@ -43,7 +43,7 @@ class Worker:
         self._loading = asyncio.Semaphore(_CALLBACKS_MAX)
         self._others = asyncio.Semaphore(_CALLBACKS_MAX)
 
-    def spawn(self, work: Work[None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Work[None]) -> asyncio.Task[None]:
         task = self._core.runner.background(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Literal
 
 import xxhash
@@ -33,7 +33,7 @@ class ShardSet:
     load_backoff: float = 30
 
     @staticmethod
-    def _of(message: pb.shard.ShardSet) -> "ShardSet":
+    def _of(message: pb.shard.ShardSet) -> ShardSet:
         names = ("hand_over_timeout", "restart_grace", "critical_grace", "lock_delay")
         times = {name: seconds(getattr(message, name)) for name in names}
         times["load_timeout"] = seconds(message.load_timeout) or ShardSet.load_timeout
@@ -52,10 +52,10 @@ class LoadFailure:
     first_time: datetime
 
     @staticmethod
-    def _in(parent: pb.shard.Member | pb.shard.Shard) -> "LoadFailure | None":
+    def _in(parent: pb.shard.Member | pb.shard.Shard) -> LoadFailure | None:
         if not parent.HasField("failure"):
             return None
-        return from_message(LoadFailure, parent.failure, first_time=parent.failure.first_time.ToDatetime(timezone.utc))
+        return from_message(LoadFailure, parent.failure, first_time=parent.failure.first_time.ToDatetime(UTC))
 
 
 @dataclass(frozen=True)
@@ -75,8 +75,8 @@ class MemberStatus:
     excluded_until: datetime | None = None
 
     @staticmethod
-    def _of(member: pb.shard.Member) -> "MemberStatus":
-        until = member.excluded_until.ToDatetime(timezone.utc) if member.HasField("excluded_until") else None
+    def _of(member: pb.shard.Member) -> MemberStatus:
+        until = member.excluded_until.ToDatetime(UTC) if member.HasField("excluded_until") else None
         failure, state = LoadFailure._in(member), _state(member)
         return from_message(
             MemberStatus, member, id=member.instance_id, state=state, failure=failure, excluded_until=until
@@ -103,8 +103,8 @@ class Shard:
     failure: LoadFailure | None = None
 
     @staticmethod
-    def _of(shard: pb.shard.Shard) -> "Shard":
-        time = shard.state_time.ToDatetime(timezone.utc) if shard.HasField("state_time") else None
+    def _of(shard: pb.shard.Shard) -> Shard:
+        time = shard.state_time.ToDatetime(UTC) if shard.HasField("state_time") else None
         load = pb.shard.Shard.Load.Name(shard.load).removeprefix("LOAD_").lower()
         failure = LoadFailure._in(shard)
         return from_message(Shard, shard, state=_state(shard), state_time=time, load=load, failure=failure)

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Literal
 
 from .. import pb
-from .._flavor import F, Handle, Scope, operation
+from .._flavor import Flavor, Handle, Scope, operation
 from .._runner import as_error, log
 from .._status import DENIALS, is_transient
 from .._values import Data, Seconds, encode, seconds
@@ -28,7 +28,7 @@ _PAUSE_SECONDS = 0.5
 _WAIT_SECONDS = 1
 
 
-class Member(Scope[F]):
+class Member[F: Flavor](Scope[F]):
     """An instance that serves shards during a `with` block, whose end is `leave`. See `Shards.member`.
 
     If its session is lost, it discards all shards and joins again. It ends by itself if another process
@@ -79,7 +79,7 @@ class Member(Scope[F]):
         """Why it does not learn of new assignments at present. An outage is no error."""
         return self._core.runner.stopped or self._view.error
 
-    def enter(self, key: Data) -> "ShardGuard[F]":
+    def enter(self, key: Data) -> ShardGuard[F]:
         """A `with` block for a call with this key. The key's shard is not released during the block.
 
         Entering waits for up to 1 s if the shard is being loaded or is about to move here. It raises
@@ -296,7 +296,7 @@ class Member(Scope[F]):
         return "refuse" if kind in ("none", "release") else "wait"
 
 
-class ShardGuard(Scope[F]):
+class ShardGuard[F: Flavor](Scope[F]):
     """A call in a shard. See `Member.enter`.
 
     The grant can still end during the block, for example if the process is paused. So pass the guard as

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 
 import grpc
 
-from .._flavor import F, Handle, Scope, operation
+from .._flavor import Flavor, Handle, Scope, operation
 from .._nodes import response_of
 from .._runner import spawn
 from .._status import Code, was_not_sent
@@ -66,7 +66,7 @@ class _Link:
         self.channel.close()
 
 
-class Router(Scope[F]):
+class Router[F: Flavor](Scope[F]):
     """Follows a set during a `with` block, and sends gRPC calls to its members. See `Shards.router`.
 
     While the cluster is unavailable, the last assignment stays in use.

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import grpc
 
 from .. import pb
-from .._flavor import F, Handle, Stream, direct, operation
+from .._flavor import Flavor, Handle, Stream, direct, operation
 from .._values import Seconds, duration, positive, process_name
 from ..discovery import Probe
 from ._view import View
@@ -17,7 +17,7 @@ from .member import Member
 from .router import Options, Router
 
 
-class Shards(Handle[F]):
+class Shards[F: Flavor](Handle[F]):
     """`client.shards`. All calls but `define` and `list` raise `ShardSetNotFound` for an unknown set."""
 
     @direct

@@ -11,20 +11,18 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from .. import aio, pb
 from .._values import duration
 from ..client import Client
 from ..errors import QuorateError
 
-T = TypeVar("T")
-
 _TIMEOUT_SECONDS = 60
 _CUT_SECONDS = 600
 
 
-def eventually(condition: Callable[[], T | None], timeout: float = _TIMEOUT_SECONDS) -> T:
+def eventually[T](condition: Callable[[], T | None], timeout: float = _TIMEOUT_SECONDS) -> T:
     """Calls `condition` until its result is true, and returns that. Fails after `timeout` seconds."""
     deadline = time.monotonic() + timeout
     while not (result := condition()):
@@ -41,7 +39,7 @@ class Node:
     the file with its output.
     """
 
-    def __init__(self, cluster: "Cluster", id: int) -> None:
+    def __init__(self, cluster: Cluster, id: int) -> None:
         self.id = id
         self.address, self._peer_address, self._admin_address = (cluster._address() for _ in range(3))
         self.listeners = {name: cluster._address() for name in cluster._listeners}
@@ -240,7 +238,7 @@ class Cluster:
         holder.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{holder.getsockname()[1]}"
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         with contextlib.ExitStack() as stack:
             self.directory = Path(
                 self._directory or stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-"))

@@ -12,14 +12,12 @@ import uuid
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from .. import pb
 from .._runner import Work
 from .._status import Code
 from ..errors import ResourceNotFound, WrongResource
-
-T = TypeVar("T")
 
 BUSY = "the connection is inside a transaction; commit it or roll it back first"
 
@@ -41,7 +39,7 @@ _MYSQL_STORE = "INSERT IGNORE INTO quorate_resource (resource_id, name, origin) 
 _ROW = "SELECT resource_id, name, origin FROM quorate_resource LIMIT 2"
 
 # The resource of each connection that was checked, and the id that the connection then had at its server.
-_checked: "weakref.WeakKeyDictionary[Any, tuple[int, Resource]]" = weakref.WeakKeyDictionary()
+_checked: weakref.WeakKeyDictionary[Any, tuple[int, Resource]] = weakref.WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
@@ -120,7 +118,7 @@ class Database:
         else:
             self.connection._force_close()
 
-    async def _alone(self, work: Callable[[], Work[T]]) -> T:
+    async def _alone[T](self, work: Callable[[], Work[T]]) -> T:
         """Runs statements in a transaction of their own."""
         if await self.is_busy():
             raise ValueError(BUSY)

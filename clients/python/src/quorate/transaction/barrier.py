@@ -62,7 +62,7 @@ class Barrier:
             raise ValueError(f"the operation {self.operation!r} is not action, compensate or confirm")
 
     @staticmethod
-    def from_headers(headers: _Headers) -> "Barrier":
+    def from_headers(headers: _Headers) -> Barrier:
         """The call of an HTTP request."""
         found = {name.lower(): value for name, value in headers.items()}
         if missing := [name for name in _HEADERS if name not in found]:
@@ -70,7 +70,7 @@ class Barrier:
         return Barrier(*(found[name] for name in _HEADERS))
 
     @staticmethod
-    def from_request(request: pb.saga.StepRequest) -> "Barrier":
+    def from_request(request: pb.saga.StepRequest) -> Barrier:
         """The call of a gRPC request."""
         return Barrier(request.queue, request.saga_id, request.step, request.operation)
 

@@ -7,10 +7,10 @@ connections. After Commit was sent, only the state ABORTED rolls a branch back.
 import asyncio
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, Self, overload
 
 from .. import pb
-from .._flavor import Async, Blocking, Caller, F, Handle
+from .._flavor import Async, Blocking, Caller, Flavor, Handle
 from .._runner import Work, finished, log
 from .._values import Data
 from ..errors import QuorateError, Refused, TransactionAborted, TransactionUnknown
@@ -20,10 +20,6 @@ from ..lock import Session
 from ._branch import Branch, MysqlBranch, PostgresBranch
 from ._coordinator import Committed, Coordinator, Owner
 from ._database import Database, Resource
-
-C = TypeVar("C")
-T = TypeVar("T")
-X = TypeVar("X", bound="Transaction[Any]")
 
 _BRANCHES_MAX = 16
 _REASON_CHARACTERS_MAX = 250
@@ -51,7 +47,7 @@ class Step(enum.Enum):
 Observer = Callable[[Step, str], object]
 
 
-class Transaction(Caller[F]):
+class Transaction[F: Flavor](Caller[F]):
     """A two-phase commit, for one `with` block and one thread or task. See `Client.transaction`.
 
     `id` is its id. `decision` is set once the cluster's decision is known, and has the revision of its keys
@@ -73,9 +69,9 @@ class Transaction(Caller[F]):
         self._needs_decision = False
 
     @overload
-    def postgres(self: "Transaction[Blocking]", connection: C) -> C: ...
+    def postgres[C](self: Transaction[Blocking], connection: C) -> C: ...
     @overload
-    def postgres(self: "Transaction[Async]", connection: C) -> Work[C]: ...
+    def postgres[C](self: Transaction[Async], connection: C) -> Work[C]: ...
     def postgres(self, connection: Any) -> Any:
         """Begins a branch in a connection of psycopg, unless it has one, and returns the connection.
 
@@ -85,9 +81,9 @@ class Transaction(Caller[F]):
         return self._run(self._join(connection, PostgresBranch))
 
     @overload
-    def mysql(self: "Transaction[Blocking]", connection: C) -> C: ...
+    def mysql[C](self: Transaction[Blocking], connection: C) -> C: ...
     @overload
-    def mysql(self: "Transaction[Async]", connection: C) -> Work[C]: ...
+    def mysql[C](self: Transaction[Async], connection: C) -> Work[C]: ...
     def mysql(self, connection: Any) -> Any:
         """The same for a connection of PyMySQL or aiomysql, to MySQL or MariaDB."""
         return self._run(self._join(connection, MysqlBranch))
@@ -134,7 +130,7 @@ class Transaction(Caller[F]):
             event.stream = event.stream or added.stream
         whole.events.extend(added.events)
 
-    def __enter__(self: X) -> X:
+    def __enter__(self) -> Self:
         self._expect(is_async=False)
         self._run(self._begin())
         return self
@@ -142,7 +138,7 @@ class Transaction(Caller[F]):
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._run(self._end(error))
 
-    async def __aenter__(self: X) -> X:
+    async def __aenter__(self) -> Self:
         self._expect(is_async=True)
         await self._begin()
         return self
@@ -172,7 +168,7 @@ class Transaction(Caller[F]):
         self._request.transaction_id, self._state = self.id, "open"
         self._reach(Step.BEGUN)
 
-    async def _join(self, connection: C, kind: type[Branch]) -> C:
+    async def _join[C](self, connection: C, kind: type[Branch]) -> C:
         self._expect_open()
         for branch in self._branches:
             if branch.database.connection is connection:
@@ -213,7 +209,7 @@ class Transaction(Caller[F]):
             for branch in self._branches:
                 branch.close()
 
-    async def _each(self, action: Callable[[Branch], Awaitable[T]]) -> list[T]:
+    async def _each[T](self, action: Callable[[Branch], Awaitable[T]]) -> list[T]:
         """A blocking driver cannot be interrupted in another thread, so only asyncio runs these concurrently."""
         if not self._is_async or len(self._branches) < 2:
             return [await action(branch) for branch in self._branches]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, overload
 
 from .. import pb
-from .._flavor import Async, Blocking, Caller, F, Stream, direct, operation
+from .._flavor import Async, Blocking, Caller, Flavor, Stream, direct, operation
 from .._runner import Work, log
 from .._values import as_uuid
 from ..errors import QuorateError, ResourceNotFound, WrongResource
@@ -24,7 +24,7 @@ class WriteResult(TxnResult):
     events: pb.event.AppendResponse | None
 
 
-class Transactions(Caller[F]):
+class Transactions[F: Flavor](Caller[F]):
     """`client.transactions`. `Client.transaction` begins a two-phase commit."""
 
     @direct
@@ -59,9 +59,9 @@ class Transactions(Caller[F]):
         )
 
     @overload
-    def init(self: "Transactions[Blocking]", connection: object, name: str) -> Resource: ...
+    def init(self: Transactions[Blocking], connection: object, name: str) -> Resource: ...
     @overload
-    def init(self: "Transactions[Async]", connection: object, name: str) -> Work[Resource]: ...
+    def init(self: Transactions[Async], connection: object, name: str) -> Work[Resource]: ...
     def init(self, connection: object, name: str) -> Any:
         """Sets a database up as the resource `name`, and registers it, as `quorate transactions init` does.
 
