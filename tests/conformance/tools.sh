@@ -1,6 +1,6 @@
 # Functions that install missing tools, for .ci/release, .ci/conformance and its parts. They do not change installed tools.
 
-GO_VERSION=1.26.8
+GO_VERSION=1.27.5
 HELM_VERSION=4.2.0
 SEAWEEDFS_VERSION=4.18
 ZIG_VERSION=0.13.0

@@ -82,7 +82,7 @@ func startBucket(t *testing.T) *bucket {
 		"-s3", "-s3.ip.bind="+host, "-s3.localSocket=s3.sock", "-s3.port.iceberg=0")
 	// The servers also listen on 127.0.0.1, so their default ports may be taken.
 	urls := map[string]string{}
-	for _, flag := range strings.Fields("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port s3.port.grpc") {
+	for flag := range strings.FieldsSeq("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port s3.port.grpc") {
 		_, port, err := net.SplitHostPort(rig.Address(t))
 		require.NoError(t, err)
 		command.Args, urls[flag] = append(command.Args, "-"+flag+"="+port), "http://"+net.JoinHostPort(host, port)

@@ -39,7 +39,7 @@ func parse(t *testing.T, text string) (parsed fields) {
 
 // field returns the value at a path such as "spec containers 0 name", or nil.
 func field(value any, path string) any {
-	for _, key := range strings.Fields(path) {
+	for key := range strings.FieldsSeq(path) {
 		if list, ok := value.([]any); ok {
 			value = list[key[0]-'0']
 		} else {

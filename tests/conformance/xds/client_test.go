@@ -44,7 +44,7 @@ type client struct {
 // eachLanguage runs a test with a new cluster for each client.
 func eachLanguage(t *testing.T, options cluster.Options, test func(mesh)) {
 	options.XDS = true
-	for _, language := range strings.Fields(os.Getenv("XDS_CLIENTS")) {
+	for language := range strings.FieldsSeq(os.Getenv("XDS_CLIENTS")) {
 		t.Run(language, func(t *testing.T) {
 			m := mesh{t, cluster.ForTest(t, options), language}
 			test(m)
