@@ -162,7 +162,7 @@ impl<'a> Module<'a> {
             // These name a field, a method or a variable.
             [".", name, ..] | [name, ":", ..] if is_word(name) => 2,
             [first, ..] if is_word(first) => {
-                let further = code[1..].chunks_exact(2);
+                let further = code[1..].as_chunks::<2>().0.iter();
                 let further = further.take_while(|pair| pair[0] == "::" && is_word(pair[1]));
                 let mut path = vec![*first];
                 path.extend(further.map(|pair| pair[1]));

@@ -12,7 +12,7 @@ use std::{
 use quorate_harness::load::Drive;
 use quorate_saga::{Definition, Sagas, State};
 use quorate_transaction::{Coordinator, MySql, Postgres};
-use sqlx::{Executor as _, MySqlPool, PgPool};
+use sqlx::{AssertSqlSafe, Executor as _, MySqlPool, PgPool};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdout, Command},
@@ -47,7 +47,7 @@ impl Load {
                 postgres.execute("BEGIN").await?;
                 sqlx::query(INSERT_POSTGRES).bind(id).execute(&mut *postgres).await?;
                 let mut mysql = mysql.acquire().await?;
-                mysql.execute(&*format!("XA START '{id}'")).await?;
+                mysql.execute(AssertSqlSafe(format!("XA START '{id}'"))).await?;
                 sqlx::query(INSERT_MYSQL).bind(id).execute(&mut *mysql).await?;
                 for [first, second] in [
                     [
@@ -56,7 +56,10 @@ impl Load {
                     ],
                     [format!("COMMIT PREPARED '{id}'"), format!("XA COMMIT '{id}'")],
                 ] {
-                    tokio::try_join!(postgres.execute(&*first), mysql.execute(&*second))?;
+                    tokio::try_join!(
+                        postgres.execute(AssertSqlSafe(first)),
+                        mysql.execute(AssertSqlSafe(second))
+                    )?;
                 }
             }
             Self::TwoPhase(coordinator, postgres, mysql) => {

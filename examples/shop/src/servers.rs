@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use sqlx::{Connection as _, Executor as _, MySqlConnection, PgConnection};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection, PgConnection};
 use tempfile::TempDir;
 use tokio::time::{Instant, interval, timeout_at};
 
@@ -212,11 +212,11 @@ impl Server {
     async fn execute(&self, statement: &str) -> Result<(), sqlx::Error> {
         if self.kind == Kind::Postgres {
             let mut connection = PgConnection::connect(&self.url("postgres")).await?;
-            connection.execute(statement).await?;
+            connection.execute(AssertSqlSafe(statement)).await?;
             connection.close().await
         } else {
             let mut connection = MySqlConnection::connect(&self.url("")).await?;
-            connection.execute(statement).await?;
+            connection.execute(AssertSqlSafe(statement)).await?;
             connection.close().await
         }
     }

@@ -28,7 +28,6 @@ const LOG_LEVEL_DEFAULT: &str =
 ///
 /// The runtime is built here and not in the binary, so that the commands are compiled with the
 /// library, once.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match parse(&Vec::from_iter(std::env::args_os())) {
         Ok(cli) => cli,

@@ -80,7 +80,7 @@ async fn an_administrator_manages_issuers_and_their_callers_see_their_rights() {
 /// Keeps a short-lived token in `token`, as kubelet does: it swaps a symbolic link.
 async fn renew(issuer: &TestIssuer, dir: &Path) {
     let mut ticks = tokio::time::interval(Duration::from_millis(500));
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let name = format!("token-{number}");
         fs::write(dir.join(&name), issuer.token("web", LIFETIME)).expect("written");
         symlink(name, dir.join("link")).expect("linked");

@@ -191,7 +191,7 @@ impl Load {
     async fn watch(self: Arc<Self>, mut rng: Rng) {
         let (key, range_end) = ("k".to_owned(), "l".to_owned());
         let mut after = 0;
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             let client = self.client_from(turn);
             let (from, to) = (key.clone(), range_end.clone());
             self.record.line(|time| Line::WatchBegins {
@@ -263,7 +263,7 @@ impl Load {
         let stream = STREAMS[number].to_owned();
         let subscription = u64::try_from(number).expect("small") + 1;
         let mut from = 1;
-        for turn in number.. {
+        for turn in number..usize::MAX {
             let client = self.client_from(turn);
             let name = stream.clone();
             self.record.line(|time| Line::SubscriptionBegins {

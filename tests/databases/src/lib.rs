@@ -11,7 +11,7 @@ use quorate_eventsourcing::{
     Store as _, Views as _,
     pb::{AppendRequest, Event},
 };
-use sqlx::{Executor, PgConnection, PgPool, SqliteConnection, SqlitePool};
+use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, SqliteConnection, SqlitePool};
 
 /// The balances in a table for each version. Applications read the view `balances`.
 struct Balances<const VERSION: u32> {
@@ -33,7 +33,7 @@ macro_rules! balances {
             }
 
             async fn prepare(&self, database: &mut $connection) -> Result<(), BoxError> {
-                database.execute(versioned::<VERSION>(CREATE).as_str()).await?;
+                database.execute(AssertSqlSafe(versioned::<VERSION>(CREATE))).await?;
                 Ok(())
             }
 
@@ -47,7 +47,11 @@ macro_rules! balances {
                     let sign = i64::from(VERSION);
                     let amount = i64::try_from(bank::after(0, &event))? * sign;
                     let add = versioned::<VERSION>(ADD);
-                    sqlx::query(&add).bind(id).bind(amount).execute(&mut *database).await?;
+                    sqlx::query(AssertSqlSafe(add))
+                        .bind(id)
+                        .bind(amount)
+                        .execute(&mut *database)
+                        .await?;
                     if self.fails && amount == 4 * sign {
                         return Err("planted".into());
                     }
@@ -59,7 +63,7 @@ macro_rules! balances {
                 database.execute("DROP VIEW IF EXISTS balances").await?;
                 let create =
                     versioned::<VERSION>("CREATE VIEW balances AS SELECT * FROM balances_1");
-                database.execute(create.as_str()).await?;
+                database.execute(AssertSqlSafe(create)).await?;
                 Ok(())
             }
         }

@@ -14,7 +14,7 @@ use quorate_transaction::{
     Coordinator, Database, Error, MySql, Postgres, Resolver, Resource, Step, Transaction,
 };
 use shop::servers::Server;
-use sqlx::Executor as _;
+use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::sync::Notify;
 
 use crate::rig::{Db, FOREIGN_ID, client, decide, events, eventually};
@@ -45,9 +45,9 @@ impl Stores {
         let mut transaction = coordinator.begin().await.expect("a session opens");
         let insert = format!("INSERT INTO items VALUES ({item})");
         let branch = transaction.postgres(&self.postgres).await.expect("it begins");
-        branch.execute(insert.as_str()).await.expect("the item is new");
+        branch.execute(AssertSqlSafe(&*insert)).await.expect("the item is new");
         let branch = transaction.mysql(&self.mysql).await.expect("it begins");
-        branch.execute(insert.as_str()).await.expect("the item is new");
+        branch.execute(AssertSqlSafe(&*insert)).await.expect("the item is new");
         transaction.put(Put::new(format!("{}/{item}", self.test), ""));
         transaction.append(Append::to(self.test).event(item.to_string(), ""));
         transaction

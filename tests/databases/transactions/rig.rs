@@ -10,7 +10,9 @@ use quorate_proto::{
 };
 use quorate_transaction::{Database, Resource, outbox::Outbox};
 use shop::servers::Server;
-use sqlx::{AnyConnection, Connection as _, Executor as _, MySqlPool, PgPool, Row as _};
+use sqlx::{
+    AnyConnection, AssertSqlSafe, Connection as _, Executor as _, MySqlPool, PgPool, Row as _,
+};
 use tokio::{
     sync::OnceCell,
     time::{interval, timeout},
@@ -101,14 +103,16 @@ pub async fn decide(client: &Client, id: &str, resources: &[Resource]) {
 
 /// Runs statements that must succeed.
 pub async fn run(connection: &mut AnyConnection, statements: &str) {
-    if let Err(error) = connection.execute(statements).await {
+    if let Err(error) = connection.execute(AssertSqlSafe(statements)).await {
         panic!("{statements}: {error}");
     }
 }
 
 /// The SQLSTATE of statements; `00000` if they succeed.
 pub async fn state_of(connection: &mut AnyConnection, statements: &str) -> String {
-    let Err(error) = connection.execute(statements).await else { return "00000".to_owned() };
+    let Err(error) = connection.execute(AssertSqlSafe(statements)).await else {
+        return "00000".to_owned();
+    };
     let state = error.as_database_error().and_then(|error| error.code());
     state.unwrap_or_else(|| panic!("{statements}: {error}")).into_owned()
 }
@@ -158,7 +162,7 @@ impl Db {
     /// The first column of a query, which has the type BIGINT.
     pub async fn numbers(&self, query: &str) -> Vec<i64> {
         let mut connection = self.connect().await;
-        let rows = connection.fetch_all(query).await.expect(query);
+        let rows = connection.fetch_all(AssertSqlSafe(query)).await.expect(query);
         rows.iter().map(|row| row.get::<i64, _>(0)).collect()
     }
 

@@ -50,7 +50,7 @@ impl Known {
         let seen = u64::try_from(seen.as_nanos()).unwrap_or(u64::MAX - 1);
         let shortest = u64::try_from(SUSPENSION_MIN.as_nanos()).expect("it is short");
         let renew = |known| (known == u64::MAX || seen >= known + shortest).then_some(seen);
-        let known = match self.0.fetch_update(Relaxed, Relaxed, renew) {
+        let known = match self.0.try_update(Relaxed, Relaxed, renew) {
             Ok(_) => seen,
             Err(known) => known,
         };

@@ -39,7 +39,7 @@ impl LogLimit {
     /// the last one.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let latest = now.after(self.interval * self.burst);
-        let taken = self.full_at.fetch_update(Relaxed, Relaxed, |nanos| {
+        let taken = self.full_at.try_update(Relaxed, Relaxed, |nanos| {
             let full_at = Instant::from_nanos(nanos).max(now).after(self.interval);
             if full_at <= latest { Some(full_at.as_nanos()) } else { None }
         });

@@ -30,7 +30,7 @@ pub enum CheckpointError {
 }
 
 pub(crate) fn write(value: &impl Serialize, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(value, std::mem::take(out)).expect("state can be serialised");
+    postcard::to_extend(value, out).expect("state can be serialised");
 }
 
 pub(crate) fn read<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, CheckpointError> {

@@ -154,7 +154,7 @@ impl Limiter {
 impl Shared {
     async fn wait(&self, wait_max: Duration) -> Option<OwnedSemaphorePermit> {
         let join = |queued| (queued < self.config.queue_max).then_some(queued + 1);
-        self.queued.fetch_update(Relaxed, Relaxed, join).ok()?;
+        self.queued.try_update(Relaxed, Relaxed, join).ok()?;
         let _queued = Queued(&self.queued);
         let wait_max = wait_max.min(self.config.queue_timeout);
         timeout(wait_max, Arc::clone(&self.permits).acquire_owned()).await.ok()?.ok()

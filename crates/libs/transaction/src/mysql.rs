@@ -12,7 +12,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use sqlx::{
-    Describe, Either, Execute, Executor, MySqlPool, Row as _,
+    AssertSqlSafe, Describe, Either, Execute, Executor, MySqlPool, Row as _, SqlStr,
     mysql::{MySqlDatabaseError, MySqlQueryResult, MySqlRow, MySqlStatement, MySqlTypeInfo},
 };
 use uuid::Uuid;
@@ -170,21 +170,18 @@ impl<'c> Executor<'c> for &'c mut MySqlBranch {
         self.statements.watch(self.connection.get().fetch_optional(query))
     }
 
-    fn prepare_with<'e, 'q: 'e>(
+    fn prepare_with<'e>(
         self,
-        sql: &'q str,
+        sql: SqlStr,
         parameters: &'e [MySqlTypeInfo],
-    ) -> BoxFuture<'e, Result<MySqlStatement<'q>, sqlx::Error>>
+    ) -> BoxFuture<'e, Result<MySqlStatement, sqlx::Error>>
     where
         'c: 'e,
     {
         self.statements.watch(self.connection.get().prepare_with(sql, parameters))
     }
 
-    fn describe<'e, 'q: 'e>(
-        self,
-        sql: &'q str,
-    ) -> BoxFuture<'e, Result<Describe<sqlx::MySql>, sqlx::Error>>
+    fn describe<'e>(self, sql: SqlStr) -> BoxFuture<'e, Result<Describe<sqlx::MySql>, sqlx::Error>>
     where
         'c: 'e,
     {
@@ -194,13 +191,13 @@ impl<'c> Executor<'c> for &'c mut MySqlBranch {
 
 impl MySqlBranch {
     async fn send(&mut self, sql: &str) -> Result<(), sqlx::Error> {
-        self.connection.get().execute(sql).await.map(drop)
+        self.connection.get().execute(AssertSqlSafe(sql)).await.map(drop)
     }
 
     /// The rows of a query as text; NULL is empty. The XIDs of other programs may be binary.
     async fn rows<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>, sqlx::Error> {
         let mut rows = Vec::new();
-        for row in self.connection.get().fetch_all(sql).await? {
+        for row in self.connection.get().fetch_all(AssertSqlSafe(sql)).await? {
             let mut cells = [const { String::new() }; N];
             for (at, cell) in cells.iter_mut().enumerate() {
                 let bytes = row.try_get_unchecked::<Option<Vec<u8>>, _>(at)?.unwrap_or_default();

@@ -5,7 +5,7 @@
 use std::{any::Any, ops::Deref};
 
 use async_trait::async_trait;
-use sqlx::{Executor as _, PgConnection, PgPool, Row as _};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Row as _};
 use uuid::Uuid;
 
 use crate::{
@@ -111,7 +111,7 @@ impl PostgresConnection {
     /// The rows of a query as text; NULL is empty.
     async fn rows<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>, sqlx::Error> {
         let mut rows = Vec::new();
-        for row in self.pooled.get().fetch_all(sql).await? {
+        for row in self.pooled.get().fetch_all(AssertSqlSafe(sql)).await? {
             let mut cells = [const { String::new() }; N];
             for (at, cell) in cells.iter_mut().enumerate() {
                 *cell = row.try_get_unchecked::<Option<String>, _>(at)?.unwrap_or_default();
@@ -141,7 +141,7 @@ impl Connection for PostgresConnection {
             Operation::Rollback => format!("ROLLBACK PREPARED {gid}"),
             Operation::Discard => "ROLLBACK".to_owned(),
         };
-        let Err(error) = self.pooled.get().execute(sql.as_str()).await else { return Ok(()) };
+        let Err(error) = self.pooled.get().execute(AssertSqlSafe(sql)).await else { return Ok(()) };
         let refused = |why: &str| DatabaseError::Refused(why.to_owned());
         Err(match (operation, code(&error).as_deref()) {
             (Operation::Prepare, Some(IN_FAILED_SQL_TRANSACTION)) => {
@@ -270,7 +270,7 @@ impl Connection for PostgresConnection {
              singleton boolean PRIMARY KEY DEFAULT true CHECK (singleton), \
              resource_id uuid NOT NULL, name text NOT NULL, origin text NOT NULL); {change}"
         );
-        self.pooled.get().execute(sql.as_str()).await.map(drop).map_err(failed)
+        self.pooled.get().execute(AssertSqlSafe(sql)).await.map(drop).map_err(failed)
     }
 
     fn release(self: Box<Self>) {

@@ -209,7 +209,7 @@ impl Drive {
             return false;
         }
         let left = &self.shared.left;
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     fn is_over(&self) -> bool {

@@ -42,7 +42,6 @@ pub enum Scope {
 
 impl Server {
     /// Waits until the node is removed from its cluster, and returns how to [stop](Self::stop) it.
-    #[must_use]
     pub fn removed(&self) -> Boxed<'static, Scope> {
         let directory = Arc::clone(self.handle().directory());
         let refused = self.transport.removed();

@@ -9,7 +9,7 @@ use std::{cell::Cell, env, rc::Rc, time::Duration};
 use quorate_client::Append;
 use quorate_proto::transaction::v1::State;
 use quorate_transaction::Step;
-use sqlx::Executor as _;
+use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::time::timeout;
 
 use super::{
@@ -358,16 +358,22 @@ async fn find_torn_order(books: &Books) -> Result<()> {
     };
     books.ledger.record(id, Outcome::Placed);
     expect(&format!("placed are missing: {id} ")).await?;
-    books.stock.execute(format!("INSERT INTO reservations VALUES ({id}, {item})").as_str()).await?;
+    books
+        .stock
+        .execute(AssertSqlSafe(format!("INSERT INTO reservations VALUES ({id}, {item})")))
+        .await?;
     expect(&format!("missing in PostgreSQL: {id} ")).await?;
-    books.orders.execute(format!("INSERT INTO orders VALUES ({id}, {item})").as_str()).await?;
+    books
+        .orders
+        .execute(AssertSqlSafe(format!("INSERT INTO orders VALUES ({id}, {item})")))
+        .await?;
     expect(&format!("missing in the keys: {id} ")).await?;
     books.client.kv().set(format!("orders/{id}"), "placed").await?;
     expect(&format!("missing in the events: {id} ")).await?;
     books.client.events().append(Append::to("orders").push(placed(id, item))).await?;
     expect(&format!("the stock of item {item} ")).await?;
     let take = format!("UPDATE stock SET available = available - 1 WHERE item = {item}");
-    books.stock.execute(take.as_str()).await?;
+    books.stock.execute(AssertSqlSafe(take)).await?;
     books.check().await.map(drop)
 }
 

@@ -10,7 +10,7 @@ use std::{
 use quorate_harness::Cluster;
 use quorate_proto::transaction::v1::State;
 use quorate_transaction::{Coordinator, MySql, Postgres, Step};
-use sqlx::Executor as _;
+use sqlx::{AssertSqlSafe, Executor as _};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -66,7 +66,9 @@ impl System {
         orders.execute(orders::POSTGRES_TABLES).await?;
         stock.execute(orders::MYSQL_TABLES).await?;
         let rows = Vec::from_iter((0..ITEMS).map(|item| format!("({item}, {PIECES})")));
-        stock.execute(format!("INSERT INTO stock VALUES {}", rows.join(", ")).as_str()).await?;
+        stock
+            .execute(AssertSqlSafe(format!("INSERT INTO stock VALUES {}", rows.join(", "))))
+            .await?;
         Postgres::init(client, "orders", orders.clone()).await?;
         MySql::init(client, "stock", stock.clone()).await?;
         self.heal_resolvers()

@@ -163,7 +163,7 @@ impl Share {
         }
         let total_max = budget.acquirable();
         let add = |total: usize| Some(total + amount).filter(|total| *total <= total_max);
-        budget.taken.fetch_update(SeqCst, SeqCst, add).map_err(|_| Lack::Node)?;
+        budget.taken.try_update(SeqCst, SeqCst, add).map_err(|_| Lack::Node)?;
         self.attribute(amount);
         Ok(Permit { share: self.clone(), amount, assigned: OnceLock::new() })
     }

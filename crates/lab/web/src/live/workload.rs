@@ -65,7 +65,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut rates: watch::Receiver<u32>) {
     let mut nodes = BTreeMap::new();
     let mut open = VecDeque::<(u64, AbortOnDropHandle<()>)>::new();
     let mut second = 0;
-    for number in 1.. {
+    for number in 1..u64::MAX {
         let rate = *rates.borrow_and_update();
         let began = Instant::now();
         open.retain(|(_, task)| !task.is_finished());

@@ -154,7 +154,7 @@ impl Word {
             let stamp = if age(stamp, now) == 0 { stamp } else { now };
             Some(pack(next(value, weight), stamp))
         };
-        self.packed.fetch_update(Relaxed, Relaxed, changed).expect("every value has a next one");
+        self.packed.try_update(Relaxed, Relaxed, changed).expect("every value has a next one");
     }
 
     fn weight(&self, stamp: u32, now: u32) -> f32 {

@@ -256,8 +256,8 @@ fn at_most_the_share_is_ejected_and_the_worst_first() {
 fn one_host_may_always_be_ejected() {
     let config = Config { max_ejection_percent: 0, ..only_consecutive() };
     let mut bench = Bench::new(config, 3);
-    for host in 0..3 {
-        (0..5).for_each(|_| _ = bench.tallies[host].record(false));
+    for tally in &bench.tallies {
+        (0..5).for_each(|_| _ = tally.record(false));
     }
     assert_eq!(bench.enforce(1).len(), 1);
 }

@@ -169,7 +169,7 @@ macro_rules! views {
                     // `$1` and `$2` are the name and the version.
                     let numbers = Vec::from_iter((0..streams.len()).map(|n| format!("${}", n + 3)));
                     let text = format!("{READ_STREAMS} ({})", numbers.join(", "));
-                    let read = sqlx::query_as::<_, (String, i64)>(&text);
+                    let read = sqlx::query_as::<_, (String, i64)>(sqlx::AssertSqlSafe(text));
                     let read = read.bind(name).bind(i64::from(version));
                     let read = streams.iter().fold(read, |read, stream| read.bind(stream));
                     for (stream, last) in read.fetch_all(self).await? {

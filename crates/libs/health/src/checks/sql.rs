@@ -1,6 +1,6 @@
 //! The check of PostgreSQL, MySQL and SQLite.
 
-use sqlx::{Database, Executor, Pool};
+use sqlx::{AssertSqlSafe, Database, Executor, Pool};
 
 use crate::{Check, Outcome};
 
@@ -31,6 +31,6 @@ where
     for<'c> &'c mut D::Connection: Executor<'c, Database = D>,
 {
     async fn run(&self) -> Outcome {
-        self.pool.execute(self.query.as_str()).await.map(drop).into()
+        self.pool.execute(AssertSqlSafe(self.query.as_str())).await.map(drop).into()
     }
 }

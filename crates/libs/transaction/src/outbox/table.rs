@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sqlx::{Executor as _, Row as _};
+use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use tokio::time::timeout;
 
 use super::error::Error;
@@ -192,7 +192,7 @@ impl Connection {
             #[cfg(feature = "postgres")]
             Self::Postgres(connection, settings) => {
                 let statements = format!("{settings}{statements}");
-                for row in limited(connection.fetch_all(statements.as_str())).await? {
+                for row in limited(connection.fetch_all(AssertSqlSafe(statements))).await? {
                     let values = (0..row.len()).map(|column| {
                         // Only a binary column can be read as bytes.
                         row.try_get::<Option<Vec<u8>>, _>(column).or_else(|_| {
@@ -205,7 +205,7 @@ impl Connection {
             }
             #[cfg(feature = "mysql")]
             Self::MySql(connection) => {
-                for row in limited(connection.fetch_all(statements)).await? {
+                for row in limited(connection.fetch_all(AssertSqlSafe(statements))).await? {
                     let values = (0..row.len())
                         .map(|column| row.try_get_unchecked::<Option<Vec<u8>>, _>(column));
                     rows.push(Row(values.collect::<Result<_, sqlx::Error>>()?));
@@ -221,11 +221,11 @@ impl Connection {
             #[cfg(feature = "postgres")]
             Self::Postgres(connection, settings) => {
                 let statements = format!("{settings}{statements}");
-                limited(connection.execute(statements.as_str())).await?.rows_affected()
+                limited(connection.execute(AssertSqlSafe(statements))).await?.rows_affected()
             }
             #[cfg(feature = "mysql")]
             Self::MySql(connection) => {
-                limited(connection.execute(statements)).await?.rows_affected()
+                limited(connection.execute(AssertSqlSafe(statements))).await?.rows_affected()
             }
         })
     }

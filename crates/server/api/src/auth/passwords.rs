@@ -222,7 +222,7 @@ mod tests {
             Passwords::new(PasswordOptions { iterations: 1, token_ttl: Duration::ZERO });
         let stored = passwords.hash(None, "right").await.unwrap();
         let attempt = async |from: &str, user: &str, text: &str| {
-            let stored = Some(&stored).filter(|_| user == "ada");
+            let stored = (user == "ada").then_some(&stored);
             let checked = passwords.check(from.parse().ok(), user, text, stored).await;
             checked.ok().map(|key| key.is_some())
         };

@@ -440,8 +440,6 @@ impl SpaceGuard {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use prost::Message as _;
-
     use super::*;
     use quorate_proto::{
         command::v1::{AdvanceTime, Command, command::Op},
