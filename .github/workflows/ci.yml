@@ -27,5 +27,11 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # The previous release is built from the history.
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       # The script installs packages, and the tests mount file systems.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true bash .ci/run

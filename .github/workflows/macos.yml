@@ -30,11 +30,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: cargo build --locked
       - name: The README's first commands and `-- CMD`, with the system's own tools
         working-directory: ${{ runner.temp }}

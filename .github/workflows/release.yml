@@ -23,6 +23,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       # The scripts install packages, and the tests mount file systems.
       - name: Make the artifacts for x86-64
         run: sudo env "PATH=$PATH" "HOME=$HOME" bash .ci/release

@@ -26,6 +26,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       # The script installs packages.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" bash .ci/docs --lab
       - uses: actions/upload-pages-artifact@v4

@@ -76,7 +76,7 @@ async function* messages(method, path, body, signal) {
   try {
     const reader = (await send(method, path, body, either)).body.pipeThrough(new TextDecoderStream()).getReader();
     const broken = () => ({ done: true });
-    for (let rest = '', part; !(part = await reader.read().catch(broken)).done; ) {
+    for (let rest = '', part; !(part = await reader.read().catch(broken)).done;) {
       const complete = (rest + part.value).split('\n\n');
       rest = complete.pop();
       clearTimeout(timer);

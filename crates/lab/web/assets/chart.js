@@ -45,7 +45,7 @@ function ticks(from, to, step) {
 function path(points) {
   let [d, pen] = ['', 'M'];
   for (let from = 0, to; from < points.length; from = to) {
-    for (to = from; to < points.length && Math.round(points[to].x) === Math.round(points[from].x); ) to++;
+    for (to = from; to < points.length && Math.round(points[to].x) === Math.round(points[from].x);) to++;
     const ys = points
       .slice(from, to)
       .map(({ y }) => y)
