@@ -13,11 +13,14 @@ fn unknown(db: &Db) -> &'static str {
 }
 
 async fn is_prepared(db: &Db, name: &str) -> bool {
-    let (query, column) =
-        if db.is_postgres() { ("SELECT gid FROM pg_prepared_xacts", 0) } else { ("XA RECOVER", 3) };
+    let (query, column) = if db.is_postgres() {
+        ("SELECT gid::bytea FROM pg_prepared_xacts", 0)
+    } else {
+        ("XA RECOVER", 3)
+    };
     let mut connection = db.connect().await;
     let rows = connection.fetch_all(query).await.expect(query);
-    rows.iter().any(|row| row.get::<String, usize>(column) == name)
+    rows.iter().any(|row| row.get::<Vec<u8>, usize>(column) == name.as_bytes())
 }
 
 #[tokio::test]

@@ -100,14 +100,11 @@ impl Outbox {
     pub(super) async fn connect(&self) -> Result<Connection, Error> {
         Ok(match &self.0 {
             #[cfg(feature = "postgres")]
-            Pool::Postgres(pool) => Connection::Postgres(
-                Box::new(limited(pool.acquire()).await?.detach()),
-                String::new(),
-            ),
-            #[cfg(feature = "mysql")]
-            Pool::MySql(pool) => {
-                Connection::MySql(Box::new(limited(pool.acquire()).await?.detach()))
+            Pool::Postgres(pool) => {
+                Connection::Postgres(Box::new(detached(pool).await?), String::new())
             }
+            #[cfg(feature = "mysql")]
+            Pool::MySql(pool) => Connection::MySql(Box::new(detached(pool).await?)),
         })
     }
 }
@@ -266,6 +263,12 @@ impl Connection {
 /// Ids with commas between them.
 pub(super) fn list(ids: &[i64]) -> String {
     Vec::from_iter(ids.iter().map(i64::to_string)).join(", ")
+}
+
+/// A connection that leaves its pool.
+async fn detached<D: sqlx::Database>(pool: &sqlx::Pool<D>) -> Result<D::Connection, Error> {
+    // This future has 16 KiB, of which a debug build keeps several copies on the stack of each caller.
+    Ok(limited(Box::pin(pool.acquire())).await?.detach())
 }
 
 async fn limited<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, Error> {
