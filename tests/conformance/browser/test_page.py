@@ -144,8 +144,8 @@ class Page(Visit):
         (self.site / "lab/quorate.wasm").write_text("<html>")
         self.click("[data-action=retry]")
         self.sees("q-experiments [role=alert]", "cannot run the simulator")
-        # (module (func (export "wasi:cli/run@0.2.0#run") unreachable))
-        trap = f"0061736d01000000 010401600000 03020100 071a0116 {b'wasi:cli/run@0.2.0#run'.hex()} 0000 0a05010300000b"
+        # (module (func (export "wasi:cli/run@0.2.12#run") unreachable))
+        trap = f"0061736d01000000 010401600000 03020100 071b0117 {b'wasi:cli/run@0.2.12#run'.hex()} 0000 0a05010300000b"
         (self.site / "lab/quorate.wasm").write_bytes(bytes.fromhex(trap))
         self.browser.execute_cdp_cmd("Network.clearBrowserCache", {})
         self.click("[data-action=retry]")

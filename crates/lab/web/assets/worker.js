@@ -29,7 +29,7 @@ async function run(program, job) {
   const none = (result) => bytes(result, 1).fill(0);
   const functions = {
     'environment get-environment': (result) => put(result, 0, 0),
-    'exit exit': () => {
+    'exit exit-with-code': () => {
       throw FAILED;
     },
     'insecure-seed insecure-seed': (result) => crypto.getRandomValues(bytes(result, 16)),
@@ -40,7 +40,7 @@ async function run(program, job) {
     'terminal-stdin get-terminal-stdin': none,
     'terminal-stdout get-terminal-stdout': none,
     'terminal-stderr get-terminal-stderr': none,
-    'streams [method]input-stream.blocking-read': (_, most, result) => {
+    'streams [method]input-stream.read': (_, most, result) => {
       if (!input.length) return put(result, ERROR, STREAM_CLOSED);
       const part = input.subarray(0, Number(most));
       const at = exports.cabi_realloc(0, 0, 1, part.length);
@@ -69,12 +69,10 @@ async function run(program, job) {
     imports[module] ??= {};
     imports[module][name] = functions[`${module.replace(/^.*\/|@.*$/g, '')} ${name}`] ?? missing;
   }
-  // A panic unwinds as an exception with this tag.
-  imports.env = { __cpp_exception: new WebAssembly.Tag({ parameters: ['i32'] }) };
   let failure;
   try {
     ({ exports } = await WebAssembly.instantiate(program, imports));
-    if (exports['wasi:cli/run@0.2.0#run']() !== OK) throw FAILED;
+    if (exports['wasi:cli/run@0.2.12#run']() !== OK) throw FAILED;
   } catch (error) {
     failure = error;
   }
