@@ -9,7 +9,11 @@ use std::{cell::Cell, io::ErrorKind::ConnectionReset};
 use futures_util::future::join_all;
 use quorate::{
     client::{Client, Range, Watch},
-    pb::lab::v1::{Direction, LinkFault, MessageKind},
+    pb::{
+        discovery::v1::{self as discovery, discovery_service_client::DiscoveryServiceClient},
+        lab::v1::{Direction, LinkFault, MessageKind},
+        lock::v1::{self as lock, lock_service_client::LockServiceClient},
+    },
     server::Addresses,
     testing::{Cluster, ClusterBuilder},
 };
@@ -177,6 +181,44 @@ async fn a_node_whose_state_is_behind_sends_clients_away_and_the_others_stop_nam
     eventually("its registration to end", async || is_named().await.filter(|named| !named)).await;
     cluster.heal_links().await;
     eventually("a new registration", async || is_named().await.filter(|named| *named)).await;
+}
+
+/// A proxy may send each attempt of a holder to that node.
+#[tokio::test]
+async fn a_node_whose_state_is_behind_renews_locks_and_instances_through_another() {
+    // The node then has no outage during the test.
+    let timeouts = "election_timeout_min = '1s'\nelection_timeout_max = '20s'";
+    let mut cluster = Cluster::builder(3).lab().settings(timeouts).start().await;
+    let leader = cluster.wait_for_leader().await;
+    let (client, behind) = (cluster.client_at(leader), leader % 3 + 1);
+    let ttl = LIMIT.saturating_mul(4).try_into().ok();
+    let (name, service) = ("report".to_owned(), "web".to_owned());
+    let request = lock::AcquireRequest { name: name.clone(), ttl, ..Default::default() };
+    let fencing_token = client.locks().acquire(request).await.unwrap().fencing_token;
+    let address = "10.0.0.1:80".to_owned();
+    let request =
+        discovery::RegisterRequest { service: service.clone(), address, ttl, ..Default::default() };
+    let instance_id = client.discovery().register_instance(request).await.unwrap().instance_id;
+    let nodes = discovery::ResolveRequest { service: "quorate".into(), ..Default::default() };
+    eventually("the registrations of all nodes", async || {
+        let found = cluster.client_at(behind).discovery().resolve(nodes.clone()).await.ok()?;
+        (found.instances.len() == 3).then_some(())
+    })
+    .await;
+
+    cut(&cluster, behind, Direction::FromPeer, &[MessageKind::Append]).await;
+    client.kv().set("key", "value").await.unwrap();
+    let channel = connect(addresses(&cluster, behind).client).await.unwrap();
+    let request = discovery::RenewRequest { service, instance_id, ..Default::default() };
+    DiscoveryServiceClient::new(channel.clone()).renew(request).await.unwrap();
+    let mut locks = LockServiceClient::new(channel);
+    let renewal = lock::RenewRequest { name: name.clone(), fencing_token };
+    locks.renew(renewal.clone()).await.unwrap();
+
+    // The node's own state still has the holder.
+    let release = lock::ReleaseRequest { name, fencing_token, ..Default::default() };
+    client.locks().release(release).await.unwrap();
+    assert_eq!(locks.renew(renewal).await.unwrap_err().code(), tonic::Code::FailedPrecondition);
 }
 
 #[tokio::test]

@@ -3,6 +3,8 @@
 //! Such a read waits here and is sent to another node at the same time; the first response wins.
 //! So does a read that has met damage. Only unary reads are forwarded, as linearizable ones, and only once:
 //! a node that receives a forwarded read refuses it immediately if it would have to wait too.
+//!
+//! The renewal of a lock or an instance is forwarded in the same way, because it reads the current holder.
 
 use std::{any::Any, fmt};
 

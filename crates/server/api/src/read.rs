@@ -23,7 +23,9 @@ use crate::{
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal},
+    discovery::v1 as discovery,
     kept::kept,
+    lock::v1 as lock,
     refusal,
 };
 use quorate_replica::{Needs, awaits_repair};
@@ -167,7 +169,7 @@ macro_rules! reads {
                 $(if name == <$request>::METHOD.path {
                     return boxed(self.read_encoded::<$request>(request, call)).await;
                 })*
-                Err(invalid(format!("{name:.200?} is not a read that can be forwarded")))
+                boxed(self.renew_named(name, request, call)).await
             }
         }
     };
@@ -366,7 +368,41 @@ impl Api {
     }
 
     async fn read_encoded<R: Read>(&self, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
-        let request = R::decode(request).map_err(|error| invalid(error.to_string()))?;
-        Ok(self.read(request, call).await?.encode_to_vec().into())
+        Ok(self.read(decoded::<R>(request)?, call).await?.encode_to_vec().into())
     }
+
+    async fn renew_named(&self, name: &str, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
+        if name == lock::RenewRequest::METHOD.path {
+            Ok(self.renew_lock(decoded(request)?, call).await?.encode_to_vec().into())
+        } else if name == discovery::RenewRequest::METHOD.path {
+            Ok(self.renew_instance(decoded(request)?, call).await?.encode_to_vec().into())
+        } else {
+            Err(invalid(format!("{name:.200?} is not a read that can be forwarded")))
+        }
+    }
+
+    /// The result of `local`, or that of another node if it is sooner. Both may serve the request.
+    pub(crate) async fn here_or_at_peer<R: Unary<Response: 'static>>(
+        &self,
+        request: &R,
+        call: &Call,
+        local: impl Future<Output = Result<R::Response, Refusal>>,
+    ) -> Result<R::Response, Refusal> {
+        let mut result = None;
+        let local = async {
+            result = Some(local.await);
+            Ok(())
+        };
+        let source = forward::find(&*self.peer_reads, request, call, local).await;
+        match source.map_err(|why| self.refused_by_peer(call, why))? {
+            ReadSource::Local => result.expect("this node has served it"),
+            ReadSource::Peer(response) => {
+                Ok(*response.downcast().expect("a request gets a response of its own type"))
+            }
+        }
+    }
+}
+
+fn decoded<R: prost::Message + Default>(request: Bytes) -> Result<R, Refusal> {
+    R::decode(request).map_err(|error| invalid(error.to_string()))
 }

@@ -1,6 +1,6 @@
 //! Service discovery: renewals of instances, resolution and watches.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use crate::{
     call::Call,
@@ -60,6 +60,14 @@ impl Api {
         request: RenewRequest,
         call: Call,
     ) -> Result<RenewResponse, Refusal> {
+        self.here_or_at_peer(&request, &call, pin!(self.renew_instance_here(&request, &call))).await
+    }
+
+    async fn renew_instance_here(
+        &self,
+        request: &RenewRequest,
+        call: &Call,
+    ) -> Result<RenewResponse, Refusal> {
         let RenewRequest { service, instance_id, registration_id } = request.clone();
         refuse_nodes(&service)?;
         let gone = || {
@@ -75,7 +83,7 @@ impl Api {
                 instance.filter(|found| check_registration(found, registration_id).is_ok());
             Ok(instance.map(|instance| SessionId::new(instance.session_id)))
         };
-        let ttl = match self.renew(&call, &request, session).await? {
+        let ttl = match self.renew(call, request, session).await? {
             Renewed::For(ttl) => prost_types::Duration::try_from(ttl).ok(),
             Renewed::WithoutSession => None,
             Renewed::Gone => {

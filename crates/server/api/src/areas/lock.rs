@@ -1,6 +1,6 @@
 //! Locks: renewals, descriptions and watches.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use crate::{
     call::Call,
@@ -33,6 +33,14 @@ impl Api {
         request: RenewRequest,
         call: Call,
     ) -> Result<RenewResponse, Refusal> {
+        self.here_or_at_peer(&request, &call, pin!(self.renew_lock_here(&request, &call))).await
+    }
+
+    async fn renew_lock_here(
+        &self,
+        request: &RenewRequest,
+        call: &Call,
+    ) -> Result<RenewResponse, Refusal> {
         let RenewRequest { name, fencing_token } = request.clone();
         let lost = || {
             let message = format!(
@@ -42,7 +50,7 @@ impl Api {
             refusal.with("lock", &name).with("fencing_token", fencing_token)
         };
         let session = |view: &View| view.lock_session(&name, fencing_token);
-        let Renewed::For(ttl) = self.renew(&call, &request, session).await? else {
+        let Renewed::For(ttl) = self.renew(call, request, session).await? else {
             return Err(lost());
         };
         let ttl = prost_types::Duration::try_from(ttl).ok();
