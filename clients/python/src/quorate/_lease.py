@@ -236,7 +236,7 @@ class Lease[F: Flavor](Grant[F]):
     async def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Waits until it is no longer held. Returns false if it is still held after `timeout` seconds."""
         if self.held:
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._over.wait(), None if timeout is None else seconds(timeout))
         return not self.held
 
@@ -347,7 +347,7 @@ class Lease[F: Flavor](Grant[F]):
         self._stop_claiming()
         if body and self._has_cancelled:
             # As in `asyncio.timeout`: a cancellation from elsewhere is still propagated.
-            others = body.uncancel() if hasattr(body, "uncancel") else 0
+            others = body.uncancel()
             if isinstance(error, asyncio.CancelledError) and not others:
                 error = None
         await super().__aexit__(kind, error, trace)
