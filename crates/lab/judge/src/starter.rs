@@ -55,7 +55,7 @@ pub fn starter(
         (Language::Python, _) => Some(vec![("main.py", python?.to_owned())]),
         (Language::Go, Exercise::Counter) => {
             let module = format!(
-                "module counter\n\ngo 1.25.0\n\nrequire quorate.example/client v0.0.0\n\nreplace quorate.example/client => {}\n",
+                "module counter\n\ngo 1.27.0\n\nrequire quorate.example/client v0.0.0\n\nreplace quorate.example/client => {}\n",
                 path("clients/go")
             );
             Some(vec![("go.mod", module), ("main.go", program!("counter/starter.go").to_owned())])
