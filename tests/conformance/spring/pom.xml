@@ -4,7 +4,7 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.7</version>
+    <version>4.2.0</version>
   </parent>
   <groupId>quorate</groupId>
   <artifactId>spring-conformance</artifactId>
@@ -13,12 +13,12 @@
     <dependency>
       <groupId>org.springframework.cloud</groupId>
       <artifactId>spring-cloud-config-server</artifactId>
-      <version>4.3.0</version>
+      <version>5.1.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.cloud</groupId>
       <artifactId>spring-cloud-starter-config</artifactId>
-      <version>4.3.0</version>
+      <version>5.1.0</version>
     </dependency>
   </dependencies>
 </project>
