@@ -24,6 +24,8 @@ JAVA = ["java", "-XX:TieredStopAtLevel=1", "-cp"]
 BASE = int(os.environ.get("SPRING_BASE_PORT", 20000 + random.randrange(100) * 100))
 ORACLE = f"http://127.0.0.1:{BASE + 99}"
 NODES = [f"http://127.0.0.1:{BASE + 80 + node}/config" for node in (1, 2, 3)]
+# The reference lists these cases among the differences.
+ONLY_SPRING_LOADS = {"null-key.yml", "inactive-include.yml", "profile-name.yml"}
 
 
 def wait_for(what, condition):
@@ -76,7 +78,8 @@ def get(server, path, accept=WITH_ORIGINS):
             assert response.headers.get_content_type() == accept
             answer = json.load(response)
     except urllib.error.HTTPError as error:
-        assert error.code == (500 if server == ORACLE else 400), f"{server}/{path}: {error.read()}"
+        # Spring answers 500 if it cannot load a file.
+        assert error.code == 400 or (server == ORACLE and error.code == 500), f"{server}/{path}: {error.read()}"
         return "refused"
     answer["version"] = None
     for source in answer["propertySources"] if server == ORACLE else []:
@@ -116,7 +119,8 @@ def written_cases_have_equal_answers():
         refusal = publish(name, text)
         assert bool(refusal) == (mark == "!! "), f"{name}: {refusal or 'published'}"
         if refusal:
-            assert get(ORACLE, f"{Path(name).stem}/default/{name.split('/')[0]}") == "refused", name
+            answer = get(ORACLE, f"{Path(name).stem}/default/{name.split('/')[0]}")
+            assert (answer != "refused") == (Path(name).name in ONLY_SPRING_LOADS), name
     recorded = "".join(f"{path} {get(ORACLE, path)}\n" for path in requests)
     if os.environ.get("UPDATE_EXPECT"):
         (HERE / "answers.txt").write_text(recorded)
@@ -124,6 +128,15 @@ def written_cases_have_equal_answers():
     wrong = [difference for path in requests for difference in differences(path)]
     assert not wrong, "\n".join(wrong)
     print(f"{len(files)} files, {len(requests)} requests")
+
+
+def only_spring_makes_a_property_of_an_empty_table():
+    def properties(server):
+        return json.loads(get(server, "empty/default/different", "application/json"))["propertySources"][0]["source"]
+
+    assert not publish("different/spring/empty.yml", "table: {}\nlist: [1, {}]\n")
+    assert properties(ORACLE) == {"table": "", "list[0]": 1, "list[1]": ""}
+    assert properties(NODES[0]) == {"list[0]": 1}
 
 
 def random_files_have_equal_answers():
@@ -200,7 +213,12 @@ server += [f"{native}.search-locations=file:{WORK}/files/{{label}}/spring/", f"{
 with running("spring", server), running("up", [PROGRAM, "up", "--http", "--auth", "--base-port", str(BASE)]) as up:
     wait_for("Quorate", lambda: "leader" in (WORK / "up.log").read_text())
     wait_for("Spring's server", lambda: is_open(BASE + 99))
-    for test in (written_cases_have_equal_answers, random_files_have_equal_answers, an_application_needs_a_token_and_refreshes_across_a_killed_node):
+    for test in (
+        written_cases_have_equal_answers,
+        only_spring_makes_a_property_of_an_empty_table,
+        random_files_have_equal_answers,
+        an_application_needs_a_token_and_refreshes_across_a_killed_node,
+    ):
         try:
             test()
             outcome = "pass"

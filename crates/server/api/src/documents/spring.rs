@@ -1,4 +1,4 @@
-//! Reads `.properties` and YAML files as Spring Boot 3.5 does; `docs/guides/spring.md` is the guide.
+//! Reads `.properties` and YAML files as Spring Boot 4.2 does; `docs/guides/spring.md` is the guide.
 //!
 //! A file has parts, and a part is a flat list of properties. Some properties select profiles.
 //! What Spring's server would resolve on its own machine, such as imports, is refused.

@@ -33,9 +33,7 @@ pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, 
     // The first character of the previous line, if that is a comment.
     let mut comment = None;
     while let Some((number, line)) = lines.next() {
-        let start = line.trim_start_matches(BLANKS);
-        // Unlike Java, Spring takes an escaped sign for a comment too.
-        let sign = start.strip_prefix('\\').unwrap_or(start).chars().next();
+        let sign = line.trim_start_matches(BLANKS).chars().next();
         if !matches!(sign, Some('#' | '!')) {
             comment = None;
             let (units, end) = entry(number, line, &mut lines)?;
