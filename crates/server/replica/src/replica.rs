@@ -239,6 +239,7 @@ impl Replica {
             Event::ApplyFailed(index) => self.on_apply_failed(now, index, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
             Event::Reclaiming => self.compactor.reclaiming(now),
+            Event::PersistNeeded => self.compactor.persist_needed(),
             Event::Repair(event) => self.on_repair(now, event, jobs),
             Event::Loaded(loaded) => self.on_loaded(loaded),
             Event::PurgeDue(due) => self.purge.due = due,

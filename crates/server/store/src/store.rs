@@ -93,6 +93,12 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be synced.
     fn persist(&self) -> Result<(), StoreError>;
 
+    /// Whether the write buffer is half full. The caller then persists on another thread, because a
+    /// commit that finds it full waits for a whole persist. The call is cheap.
+    fn needs_persist(&self) -> bool {
+        false
+    }
+
     /// Whether persists since the last call have worked on a large deletion. The caller then persists
     /// again, also without new batches, and soon replaces the retained checkpoints, which keep the
     /// deleted rows. The call is cheap.

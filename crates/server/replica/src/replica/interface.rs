@@ -158,6 +158,8 @@ pub enum Event {
     },
     /// The store is removing the rows of a large deletion, and needs further persists for that.
     Reclaiming,
+    /// The store's write buffer is half full.
+    PersistNeeded,
     /// The number of the purge that the state now asks of this member, if any; after a start, and when
     /// it changes.
     PurgeDue(Option<u64>),

@@ -42,8 +42,8 @@ pub(super) struct LogCompactor {
     persisted_at: Instant,
     /// The first turn after the last append.
     quiet_since: Option<Instant>,
-    /// Whether the store needs another persist to remove deleted rows.
-    is_reclaiming: bool,
+    /// Whether the store needs a persist, to empty its buffer or to remove deleted rows.
+    is_requested: bool,
     anchor_at: Option<Instant>,
 }
 
@@ -60,7 +60,7 @@ impl LogCompactor {
             persisting: false,
             persisted_at: Instant::ZERO,
             quiet_since: None,
-            is_reclaiming: false,
+            is_requested: false,
             anchor_at: None,
         }
     }
@@ -88,9 +88,17 @@ impl LogCompactor {
         self.applied(index);
     }
 
+    /// The store's buffer is filling faster than the log, as when a sweep deletes rows.
+    pub(super) const fn persist_needed(&mut self) {
+        // A persist that has begun may have taken these rows. Otherwise the next batch asks again.
+        if !self.persisting {
+            self.is_requested = true;
+        }
+    }
+
     /// The store is removing the rows of a large deletion. An idle cluster must finish that too.
     pub(super) fn reclaiming(&mut self, now: Instant) {
-        self.is_reclaiming = true;
+        self.is_requested = true;
         self.anchor_at.get_or_insert_with(|| now.after(ANCHOR_DELAY));
     }
 
@@ -103,11 +111,11 @@ impl LogCompactor {
         let many = self.unpersisted_bytes >= self.persist_bytes
             || (is_quiet && self.unpersisted_bytes >= BURST_BYTES_MIN);
         let long = self.unpersisted_bytes > 0 && self.persisted_at.after(PERSIST_INTERVAL) <= now;
-        if self.persisting || !(many || long || self.is_reclaiming) {
+        if self.persisting || !(many || long || self.is_requested) {
             return false;
         }
         self.persisting = true;
-        self.is_reclaiming = false;
+        self.is_requested = false;
         self.persisted_at = now;
         self.unpersisted_bytes = 0;
         true
@@ -205,6 +213,18 @@ mod tests {
         assert!(!compactor.wants_persist(later), "the store has asked for no other");
         assert!(compactor.wants_anchor(later));
         assert!(!compactor.wants_anchor(later), "one is enough");
+    }
+
+    #[test]
+    fn a_filling_buffer_gets_one_persist_although_the_log_is_small() {
+        let (mut compactor, start) = (compactor(), Instant::ZERO);
+        write(&mut compactor, 1..=1);
+        assert!(!compactor.wants_persist(start));
+        compactor.persist_needed();
+        assert!(compactor.wants_persist(start));
+        compactor.persist_needed();
+        cut(&mut compactor, 1, None);
+        assert!(!compactor.wants_persist(start), "the request was for the same rows");
     }
 
     #[test]

@@ -215,6 +215,9 @@ impl Applier {
             self.notify_archives()?;
         }
         self.shared.send(Event::Applied(report));
+        if self.machine.store().needs_persist() {
+            self.shared.send(Event::PersistNeeded);
+        }
         self.notify_purge_due()?;
         Ok(rest)
     }

@@ -385,6 +385,10 @@ impl Store for Engine {
         self.persist_and_merge(Merges::Due)
     }
 
+    fn needs_persist(&self) -> bool {
+        lock(&self.live).bytes > self.context.options.buffer / 2
+    }
+
     fn take_reclaiming(&self) -> bool {
         self.is_reclaiming.swap(false, Relaxed)
     }

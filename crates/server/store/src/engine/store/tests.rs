@@ -340,6 +340,26 @@ fn a_full_buffer_is_written_by_the_commit() {
 }
 
 #[test]
+fn deletions_ask_for_a_persist_before_a_commit_has_to_write_them() {
+    let options = EngineOptions { buffer: 10_000, ..EngineOptions::tiny() };
+    let engine = open(&MemoryFiles::new(), options);
+    let rows = (0..1_000).map(|at| (key(9, at), Some(vec![0; 10].into()))).collect();
+    engine.commit(Batch { rows }).unwrap();
+    engine.persist().unwrap();
+    let stored = stored_bytes(&engine);
+
+    let mut deleted = 0;
+    while !engine.needs_persist() {
+        engine.commit(Batch { rows: vec![(key(9, deleted), None)] }).unwrap();
+        deleted += 1;
+        assert_eq!(stored_bytes(&engine), stored, "deletion {deleted} has written the buffer");
+    }
+    assert!(deleted > 50, "{deleted} deletions need no persist");
+    engine.persist().unwrap();
+    assert!(!engine.needs_persist());
+}
+
+#[test]
 fn commits_slow_down_so_that_a_long_persist_does_not_fill_the_buffer() {
     let (added, mut left, mut elapsed) = (64 << 10, 16 << 20, Duration::from_secs(2));
     // Without delays, these commits would fill it in three seconds.
