@@ -107,6 +107,15 @@ install_node_packages() {
     export NODE_PATH=$WORK/node_modules
 }
 
+# Installs flagd's providers for Python and Node.js.
+install_flagd_providers() {
+    # Python's needs cachebox 5, which has no wheel for Python 3.15. With this variable, pip builds it.
+    install_rust
+    PYO3_USE_ABI3_FORWARD_COMPATIBILITY=1 install_python_packages \
+        openfeature-provider-flagd==0.6.1 openfeature-flagd-core==2.0.0 openfeature-sdk==0.11.0 grpcio==1.86.1
+    install_node_packages @openfeature/flagd-provider@0.16.1 @openfeature/flagd-core@4.0.1 @openfeature/server-sdk@1.23.0 @grpc/grpc-js@1.14.7
+}
+
 # Runs each method `test_...` of a file with unittest, and records it. Usage: python_test FILE
 python_test() {
     local name
