@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_filling_buffer_gets_one_persist_although_the_log_is_small() {
-        let (mut compactor, start) = (compactor(), Instant::ZERO);
+        let mut compactor = compactor();
+        let start = Instant::ZERO;
         write(&mut compactor, 1..=1);
         assert!(!compactor.wants_persist(start));
         compactor.persist_needed();
