@@ -186,9 +186,7 @@ async fn a_node_whose_state_is_behind_sends_clients_away_and_the_others_stop_nam
 /// A proxy may send each attempt of a holder to that node.
 #[tokio::test]
 async fn a_node_whose_state_is_behind_renews_locks_and_instances_through_another() {
-    // The node then has no outage during the test.
-    let timeouts = "election_timeout_min = '1s'\nelection_timeout_max = '20s'";
-    let mut cluster = Cluster::builder(3).lab().settings(timeouts).start().await;
+    let mut cluster = Cluster::builder(3).lab().start().await;
     let leader = cluster.wait_for_leader().await;
     let (client, behind) = (cluster.client_at(leader), leader % 3 + 1);
     let ttl = LIMIT.saturating_mul(4).try_into().ok();
@@ -209,10 +207,17 @@ async fn a_node_whose_state_is_behind_renews_locks_and_instances_through_another
     cut(&cluster, behind, Direction::FromPeer, &[MessageKind::Append]).await;
     client.kv().set("key", "value").await.unwrap();
     let channel = connect(addresses(&cluster, behind).client).await.unwrap();
-    let request = discovery::RenewRequest { service, instance_id, ..Default::default() };
-    DiscoveryServiceClient::new(channel.clone()).renew(request).await.unwrap();
+    let mut instances = DiscoveryServiceClient::new(channel.clone());
     let mut locks = LockServiceClient::new(channel);
+    let instance = discovery::RenewRequest { service, instance_id, ..Default::default() };
     let renewal = lock::RenewRequest { name: name.clone(), fencing_token };
+    instances.renew(instance.clone()).await.unwrap();
+    locks.renew(renewal.clone()).await.unwrap();
+
+    // After some seconds the node has an outage, and refuses watches.
+    let watch = lock::WatchRequest { name: name.clone(), ..Default::default() };
+    eventually("an outage", async || locks.clone().watch(watch.clone()).await.err()).await;
+    instances.renew(instance).await.unwrap();
     locks.renew(renewal.clone()).await.unwrap();
 
     // The node's own state still has the holder.

@@ -385,7 +385,10 @@ impl Api {
                 None => None,
             }
         };
-        let (view, early) = join!(self.view(false, call), early);
+        // The renewal keeps waiting if this node's state has stalled, because another node responds.
+        let current =
+            async { self.catch_up(call.deadline, Needs::Leader).await.map(|()| self.node.view()) };
+        let (view, early) = join!(current, early);
         let view = self.authorized_view(view?, call, request)?;
         let Some(session) = find(&view)? else { return Ok(Renewed::Gone) };
         if session.is_zero() {
