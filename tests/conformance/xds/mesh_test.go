@@ -73,6 +73,10 @@ func (m mesh) backend(service, name, flags string) *backend {
 	require.NoError(m.t, err)
 	b := &backend{address: listener.Addr().String()}
 	b.Server = grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		// As a generated handler does. grpc-go fails a retry with EOF if the answer overtakes the request.
+		if err := stream.RecvMsg(new(wrapperspb.StringValue)); err != nil {
+			return err
+		}
 		if b.broken.Load() {
 			b.refused.Add(1)
 			return status.Error(codes.Unavailable, name+" is broken")
