@@ -32,6 +32,8 @@ pub(in crate::world) struct Promises {
     /// The last checked entry.
     through: LogIndex,
     sessions: BTreeMap<u64, Promise>,
+    /// The last epoch of each session.
+    epochs: BTreeMap<u64, u64>,
     /// When an expiry ended a session.
     expired: BTreeMap<u64, Instant>,
     /// When a session ended in any way.
@@ -66,6 +68,7 @@ impl Promises {
             fastest_ppm: u64::try_from(fastest).unwrap_or(0),
             through: LogIndex::ZERO,
             sessions: BTreeMap::new(),
+            epochs: BTreeMap::new(),
             expired: BTreeMap::new(),
             ended: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -133,30 +136,37 @@ impl Promises {
         if applied.head.index <= self.through {
             return Ok(());
         }
-        let closed = applied.sessions.iter().filter_map(|effect| match effect {
-            SessionEffect::Closed { session } => Some(session.value()),
-            SessionEffect::Started { .. } => None,
-        });
-        let closed: BTreeSet<u64> = closed.collect();
-        for &session in &closed {
-            self.ended.entry(session).or_insert(now);
+        let mut closed = BTreeSet::new();
+        for effect in &applied.sessions {
+            match *effect {
+                SessionEffect::Started { session, epoch, .. } => {
+                    self.epochs.insert(session.value(), epoch);
+                }
+                SessionEffect::Closed { session } => {
+                    closed.insert(session.value());
+                    self.ended.entry(session.value()).or_insert(now);
+                }
+            }
         }
         let before = core::mem::replace(&mut self.through, applied.head.index);
         if closed.is_empty() {
             return Ok(());
         }
-        for entry in entries.iter().filter(|entry| entry.index > before) {
-            match command_of(entry).op {
-                Some(Op::ExpireSessions(expire)) => {
-                    let expired = expire.sessions.iter().map(|session| session.session_id);
-                    for session in expired.filter(|session| closed.contains(session)) {
-                        self.expired.entry(session).or_insert(now);
-                        self.check(session, now)?;
-                    }
+        let new = entries.iter().filter(|entry| entry.index > before);
+        let ops: Vec<Op> = new.filter_map(|entry| command_of(entry).op).collect();
+        // The effects do not say which entry ended a session. A call may have done so before an
+        // expiry, or after one with an outdated epoch.
+        let has_closing_call = ops.iter().any(may_close_a_session);
+        for op in ops.iter().take_while(|op| !may_close_a_session(op)) {
+            let Op::ExpireSessions(expire) = op else { continue };
+            for named in expire.sessions.iter().filter(|named| closed.contains(&named.session_id)) {
+                let session = named.session_id;
+                let is_outdated = self.epochs.get(&session).is_some_and(|&last| last > named.epoch);
+                if is_outdated && has_closing_call {
+                    continue;
                 }
-                // These may have ended it before.
-                Some(Op::Release(_) | Op::CloseSession(_) | Op::CancelAcquire(_)) => return Ok(()),
-                _ => {}
+                self.expired.entry(session).or_insert(now);
+                self.check(session, now)?;
             }
         }
         Ok(())
@@ -221,6 +231,10 @@ impl Promises {
         );
         Err(Broken::new("session-lives", message))
     }
+}
+
+const fn may_close_a_session(op: &Op) -> bool {
+    matches!(op, Op::Release(_) | Op::CloseSession(_) | Op::CancelAcquire(_))
 }
 
 /// The sessions that events renew at `now`. A call with an expired deadline has no effect.
