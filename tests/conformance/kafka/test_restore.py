@@ -68,9 +68,20 @@ class Restore(unittest.TestCase):
         eventually("a first record", lambda: self.producer.expect(self.send(1)) or time.sleep(0.2) or consumer.lines)
         self.consumers.append(consumer)
 
+    def await_members(self):
+        """A consumer that has dropped its member id after the last restore would look like a new one."""
+        admin = self.brokers.admin()
+
+        def have_members():
+            groups = admin.describe_consumer_groups(["older", "younger"]).values()
+            return all(group.result(TIMEOUT).members for group in groups)
+
+        eventually("a member in each group", have_members)
+
     def restore(self, backup, count, are_overtaken):
         """The consumers fetch before or after the producer has passed their old offsets."""
         self.deliver(30)
+        self.await_members()
         for consumer in self.consumers if are_overtaken else []:
             consumer.process.send_signal(signal.SIGSTOP)
         for node in self.brokers.nodes:
