@@ -13,6 +13,7 @@ import threading
 import time
 import unittest
 
+import kafka
 from brokers import JAVA, Brokers
 from nodes import TIMEOUT, eventually
 
@@ -22,6 +23,8 @@ CLIENTS = {
     "java": [*JAVA, "Client"],
     "franz-go": [os.environ["WORK"] + "/franz-go"],
 }
+# Each client gets an empty response in this time. franz-go lets a fetch wait longest: 5 seconds.
+IDLE_SECONDS = 6
 
 
 class Program:
@@ -78,9 +81,11 @@ class Restore(unittest.TestCase):
 
         eventually("a member in each group", have_members)
 
-    def restore(self, backup, count, are_overtaken):
+    def restore(self, backup, count, are_overtaken, are_idle=False):
         """The consumers fetch before or after the producer has passed their old offsets."""
         self.deliver(30)
+        if are_idle:
+            time.sleep(IDLE_SECONDS)
         self.await_members()
         for consumer in self.consumers if are_overtaken else []:
             consumer.process.send_signal(signal.SIGSTOP)
@@ -98,17 +103,18 @@ class Restore(unittest.TestCase):
         self.assertEqual(stored[-count:], values)
         self.assertEqual(len(stored), len(set(stored)))
 
-    def continues(self, client, *others):
+    def continues(self, client, *others, keeps_epoch=True):
         self.brokers, self.numbers, self.consumers = Brokers(self), itertools.count(), []
         self.brokers.create("t", 1)
         self.producer = self.start(*client, "send", "t")
-        self.add_consumer(*client, "follow", "t")
+        if keeps_epoch:
+            self.add_consumer(*client, "follow", "t")
         self.add_consumer(*client, "follow", "t", "older")
         for command in others:
             self.add_consumer(*command, "-b", self.brokers.servers, "t")
         self.brokers.run("backup", "save", "first.qrb")
         self.add_consumer(*client, "follow", "t", "younger")
-        self.restore("first.qrb", 300, are_overtaken=True)
+        self.restore("first.qrb", 300, are_overtaken=True, are_idle=True)
         self.brokers.run("backup", "save", "second.qrb")
         self.restore("second.qrb", 5, are_overtaken=False)
         self.restore("first.qrb", 500, are_overtaken=True)
@@ -116,8 +122,24 @@ class Restore(unittest.TestCase):
     def test_librdkafka_and_kcat_skip_nothing_after_restores(self):
         self.continues(CLIENTS["librdkafka"], ["kcat", "-u", "-q", "-E", "-G", "kcat"])
 
-    def test_kafka_python_skips_nothing_after_restores(self):
-        self.continues(CLIENTS["kafka-python"])
+    def test_kafka_python_skips_nothing_in_a_group_after_restores(self):
+        self.continues(CLIENTS["kafka-python"], keeps_epoch=False)
+
+    def test_kafka_python_forgets_its_epoch_while_it_waits(self):
+        """So the guide tells you to stop it outside a group. Once this fails, the guide and the test above can include it."""
+        brokers = Brokers(self)
+        brokers.create("t", 1)
+        producer = Program(self, brokers, *CLIENTS["kafka-python"], "send", "t")
+        print("value", file=producer.process.stdin)
+        consumer = kafka.KafkaConsumer("t", bootstrap_servers=brokers.servers.split(","), auto_offset_reset="earliest")
+        self.addCleanup(consumer.close)
+
+        def epoch():
+            return consumer._subscription.assignment[kafka.TopicPartition("t", 0)].position.leader_epoch
+
+        eventually("the record", lambda: consumer.poll(1000))
+        self.assertGreaterEqual(epoch(), 0)
+        eventually("a position without an epoch", lambda: not consumer.poll(1000) and epoch() == -1)
 
     def test_java_skips_nothing_after_restores(self):
         self.continues(CLIENTS["java"])

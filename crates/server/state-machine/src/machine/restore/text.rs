@@ -8,7 +8,7 @@ const CLIENTS: &[&str] = &[
     "  generated gRPC stubs that keep versions or positions; etcd clients that compare a key's `version`;",
     "  scripts that keep a version or position without --cluster-id; programs that load one from a database without the cluster's id.",
     "  Also Kafka's consumers that are in no group and have no leader epoch: Sarama, aiokafka, kcat or librdkafka before 2.1,",
-    "  kafka-python before 3, and any that has read nothing since a seek.",
+    "  kafka-python, and any that has read nothing since a seek.",
     "  A Kafka consumer without a committed offset in the backup may skip new records, unless auto.offset.reset is earliest.",
     "  Outboxes do not send lost events again.",
 ];
